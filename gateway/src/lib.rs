@@ -55,6 +55,7 @@ pub mod wire {
     pub use crate::codec::grpc_status::{REASON, STATUS, status_headers};
     pub use crate::conn::authority::AuthorityFixer;
     pub use crate::conn::request_target::RequestLine;
+    pub use crate::router::anonymous::{mark_anonymous, take_anonymous_mark};
     pub use crate::router::is_console_path;
     pub use crate::status::RpcError;
 }

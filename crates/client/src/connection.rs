@@ -189,7 +189,9 @@ fn connect_transport<'a>(
         let Some(tls) = &config.tls else { return Err(io::Error::other("TLS is not configured")) };
         let tls = if protocol == Protocol::Grpc { &tls.grpc } else { &tls.http1 };
         let handshake = async { Ok(tls.connect_stream(endpoint.host(), socket).await?) };
-        Ok(Box::new(with_dial_timeout(config, handshake).await?))
+        let stream = with_dial_timeout(config, handshake).await?;
+        let revoked = Box::pin(tls.wait_revoked(&stream));
+        Ok(Box::new(tls::RevocableStream::new(stream, revoked)))
     })
 }
 

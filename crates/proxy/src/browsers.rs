@@ -54,6 +54,8 @@ impl BrowserPolicy {
                 if !is_admitted {
                     return body::browser_error_response(request.headers(), &error);
                 }
+                // A member would take it for the absence of credentials.
+                gateway::wire::take_anonymous_mark(request.headers_mut());
                 cors::exclude_v2_guest(&mut request);
             }
             let mut response = handler(request).await;

@@ -164,7 +164,7 @@ impl Server {
         self.accept_with_limit(port.listener, Arc::clone(&self.0.slots), serve);
     }
 
-    /// Answers the requests of clients with `handler`, which also gets the client's address.
+    /// Answers the requests of clients with `handler`, which also gets the client's address, or `None` at a Unix socket.
     pub(crate) fn serve<H, F>(&self, port: Port, handler: H)
     where
         H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Send + Sync + 'static,
@@ -249,6 +249,10 @@ impl Server {
             let browsers = browsers.clone();
             async move {
                 let address = accepted.remote_address().map(|remote| remote.ip());
+                // The client has reset the connection. What it has sent before must not count as coming from a Unix socket.
+                if address.is_none() && !accepted.is_unix() {
+                    return;
+                }
                 let socket = tokio::select! {
                     biased;
                     socket = accepted.open(tls.as_deref()) => socket,

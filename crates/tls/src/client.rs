@@ -2,21 +2,23 @@
 
 use std::fmt;
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use rustls::sign::SingleCertAndKey;
 use telemetry::Registry;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::expiry::CertExpiry;
-use crate::reload::{FileSource, Reloadable};
-use crate::revocation::{CurrentCrls, RevokedSerials};
-use crate::server::{handshake_failure_text, load_certified_key, load_roots};
+use crate::reload::{ConfigSource, FileContents, Reloadable, Watched, WatchedFiles};
+use crate::server::handshake_failure_text;
 use crate::settings::{ClientSettings, Trust};
+use crate::trust::CertUsage;
 use crate::verifiers::ServerVerifier;
 use crate::{RejectionKind, TlsError, reject_reason};
 
@@ -52,8 +54,7 @@ pub struct Client {
 
 struct ClientConfigSource {
     settings: ClientSettings,
-    crl: Option<PathBuf>,
-    crls: CurrentCrls,
+    has_had_common_name: AtomicBool,
 }
 
 struct LoadedConfig {
@@ -70,11 +71,17 @@ impl Client {
     /// Like [`Self::new`], and rejects servers whose certificates are in the revocation lists of the file `crl`.
     pub fn with_crl(
         settings: ClientSettings,
-        crl: Option<PathBuf>,
+        crl: Option<&Path>,
         registry: &Registry,
     ) -> Result<Arc<Self>, TlsError> {
-        let loaded =
-            Arc::new(Reloadable::new(ClientConfigSource { settings, crl, crls: CurrentCrls::default() })?);
+        let verifies = settings.trust != Trust::Blindly;
+        let watched = WatchedFiles {
+            roots: verifies.then(|| Watched::roots(&settings.trust)).transpose()?,
+            revoked: crl.map(Watched::crl).transpose()?,
+            own: settings.pair.as_ref().map(Watched::pair).transpose()?,
+        };
+        let source = ClientConfigSource { settings, has_had_common_name: AtomicBool::new(false) };
+        let loaded = Arc::new(Reloadable::new(source, watched)?);
         Ok(Arc::new(Self { loaded, registry: registry.clone() }))
     }
 
@@ -90,9 +97,15 @@ impl Client {
         }
     }
 
-    /// Completes when the server's certificate is revoked. The connection should be closed then.
+    /// Completes when the server's certificate is revoked, or its CA is removed. The connection should be closed then.
     pub fn wait_revoked<S>(&self, stream: &ClientStream<S>) -> impl Future<Output = ()> + use<S> {
-        self.loaded.source().crls.wait_revoked(stream.get_ref().1.peer_certificates())
+        self.loaded.wait_revoked(stream.get_ref().1.peer_certificates(), CertUsage::Server)
+    }
+
+    /// Whether a server may take one of its open connections for a user's, because a certificate that it has loaded so far has a
+    /// common name.
+    pub fn may_name_user(&self) -> bool {
+        self.loaded.source().has_had_common_name.load(Ordering::SeqCst)
     }
 
     /// Updates the metric for the expiry of the client's certificate, and warns if it expires soon. Should be called
@@ -135,47 +148,35 @@ impl fmt::Debug for Client {
     }
 }
 
-impl FileSource for ClientConfigSource {
-    type Value = LoadedConfig;
+impl ConfigSource for ClientConfigSource {
+    type Config = LoadedConfig;
 
-    fn files(&self) -> Vec<PathBuf> {
-        let mut files: Vec<PathBuf> =
-            self.settings.pair.iter().flat_map(|pair| [pair.cert.clone(), pair.key.clone()]).collect();
-        if let Trust::File(path) = &self.settings.trust {
-            files.push(path.clone());
-        }
-        files.extend(self.crl.clone());
-        files
-    }
-
-    fn load(&self) -> Result<LoadedConfig, TlsError> {
+    fn build(&self, FileContents { own, roots, revoked }: FileContents) -> Result<LoadedConfig, TlsError> {
         let settings = &self.settings;
         let provider = settings.protocol.crypto_provider();
         let algorithms = provider.signature_verification_algorithms;
-        let roots = if settings.trust == Trust::Blindly { None } else { Some(load_roots(&settings.trust)?) };
-        let revoked = self.crl.as_deref().map(RevokedSerials::read).transpose()?;
-        let (own, chain) = settings.pair.as_ref().map(load_certified_key).transpose()?.unzip();
-        let chain = chain.unwrap_or_default();
+        let chain = own.as_ref().map_or(&[][..], |own| &own.chain);
+        let has_common_name = chain.first().is_some_and(|leaf| leaf.common_name.is_some());
+        self.has_had_common_name.fetch_or(has_common_name, Ordering::SeqCst);
         let mut expiries: Vec<_> =
-            settings.pair.iter().map(|pair| CertExpiry::from_chain(&pair.cert, &chain)).collect();
+            settings.pair.iter().map(|pair| CertExpiry::from_chain(&pair.cert, chain)).collect();
         if let (Trust::File(path), Some(roots)) = (&settings.trust, &roots) {
-            expiries.push(CertExpiry::from_roots(path, roots.certificates(), &chain));
+            expiries.push(CertExpiry::from_roots(path, roots.certificates(), chain));
         }
         let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.protocol.versions())?;
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(ServerVerifier {
             roots,
-            revoked: revoked.clone(),
+            revoked,
             allowed: settings.allowed.clone(),
             host: settings.server_name.clone(),
             algorithms,
         }));
         let mut config = match own {
             None => builder.with_no_client_auth(),
-            Some(own) => builder.with_client_cert_resolver(own),
+            Some(own) => builder.with_client_cert_resolver(Arc::<SingleCertAndKey>::clone(&own.resolver)),
         };
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();
-        self.crls.set(revoked);
         Ok(LoadedConfig { config: Arc::new(config), expiries })
     }
 }

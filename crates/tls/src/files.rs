@@ -5,11 +5,15 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::TlsError;
+use crate::certificate::Certificate;
+use crate::settings::CertPair;
 
 /// Maximum size of a file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -27,6 +31,31 @@ impl FileMetadataSnapshot {
             Some([inode, size, meta.mtime(), meta.mtime_nsec(), meta.ctime(), meta.ctime_nsec()])
         };
         Self(paths.iter().map(stamp).collect())
+    }
+}
+
+/// The key of a pair with its certificates.
+pub(crate) struct OwnCertificate {
+    pub(crate) resolver: Arc<SingleCertAndKey>,
+    pub(crate) chain: Vec<Certificate>,
+}
+
+impl OwnCertificate {
+    /// Fails if the key is not that of the first certificate. rustls's own check of a pair refuses version 1.
+    pub(crate) fn read(pair: &CertPair) -> Result<Self, TlsError> {
+        let encoded = read_certificates(&pair.cert)?;
+        let refused = |reason| TlsError::Certificate { path: pair.cert.clone(), reason };
+        let chain: Vec<_> =
+            encoded.iter().map(|der| Certificate::parse(der).map_err(refused)).collect::<Result<_, _>>()?;
+        let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&read_key(&pair.key)?);
+        let key = key.map_err(|error| TlsError::Key {
+            path: pair.key.clone(),
+            reason: format!("{error}; an RSA key must have 2048 to 8192 bits"),
+        })?;
+        if key.public_key().zip(chain.first()).is_some_and(|(public, leaf)| *public != leaf.public_key[..]) {
+            return Err(TlsError::Mismatch { cert: pair.cert.clone(), key: pair.key.clone() });
+        }
+        Ok(Self { resolver: Arc::new(CertifiedKey::new(encoded, key).into()), chain })
     }
 }
 

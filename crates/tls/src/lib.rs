@@ -1,7 +1,7 @@
 //! TLS connections with rustls, from certificate files to authenticated streams.
 //!
 //! A [`Server`] accepts connections, and a [`Client`] opens them. Both read certificates, keys, CAs and revocation
-//! lists from files, check for changes at each handshake, and keep the previous state if the new files are not valid.
+//! lists from files, check for changes at each handshake, and keep the previous content of a file that is not valid.
 //! Chains are verified by the rules of Go, because existing certificates were made for them. This crate knows neither
 //! flags nor HTTP. Every port, with or without TLS, gets its connections from a [`Listener`].
 //!
@@ -26,6 +26,7 @@ mod handshake_limit;
 mod inspect;
 mod metrics;
 mod monitor;
+mod recheck;
 mod reject_log;
 mod reload;
 mod san_check;
@@ -47,6 +48,7 @@ pub use inspect::{excludes_certificates_of, lacks_host};
 pub use listener::{AcceptedSocket, CertRevokedFuture, Listener, ListenerRef, OpenSocket, accept_any};
 pub use monitor::CertMonitor;
 pub use protocol::{Protocol, ProtocolError, Version};
+pub use recheck::RevocableStream;
 pub use self_signed::load_or_create_self_signed;
 pub use server::{Server, ServerStream, Session, with_go_error_message};
 pub use settings::{

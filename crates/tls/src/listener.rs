@@ -21,7 +21,7 @@ use crate::{PortKind, Server, Session};
 /// The pause after a failed accept, which usually means too few file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Completes when the certificate of the other side is revoked.
+/// Completes when the certificate of the other side is revoked, or its CA is removed.
 pub type CertRevokedFuture = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 /// A listening socket.
@@ -133,6 +133,11 @@ impl AcceptedSocket {
     pub fn remote_address(&self) -> Option<SocketAddr> {
         let Either::Left(socket) = &self.0 else { return None };
         socket.peer_addr().ok().map(|remote| SocketAddr::new(remote.ip().to_canonical(), remote.port()))
+    }
+
+    /// Whether it has come through a Unix socket.
+    pub fn is_unix(&self) -> bool {
+        matches!(self.0, Either::Right(_))
     }
 
     /// Gives it to the current runtime. `None` if it has ended.

@@ -1,4 +1,4 @@
-//! Looks after all TLS files of a process while it runs: reloads them without a handshake, which applies revocation lists to open
+//! Looks after all TLS files of a process while it runs: reloads them without a handshake, which applies CRLs and removed CAs to open
 //! connections, and reports when their certificates expire.
 
 use std::sync::Arc;

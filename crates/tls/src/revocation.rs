@@ -1,12 +1,10 @@
-//! Revocation lists: reads them, checks certificates against them, and ends connections that they revoke later.
+//! Revocation lists: reads them, and checks certificates against them.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use rustls::CertificateError;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use tokio::sync::watch;
 use x509_parser::parse_x509_crl;
 
 use crate::certificate::{Certificate, strip_leading_zeros, to_hex};
@@ -26,12 +24,12 @@ pub(crate) struct RevokedSerials {
 
 impl RevokedSerials {
     /// Reads one or more lists from a file.
-    pub(crate) fn read(path: &Path) -> Result<Arc<Self>, TlsError> {
+    pub(crate) fn read(path: &Path) -> Result<Self, TlsError> {
         let bytes = files::read(path)?;
         // A file with a list in DER is not text.
         let serials = parse_serials(stdx::decode_text(&bytes).as_ref().map_or(&bytes[..], String::as_bytes))
             .map_err(|reason| TlsError::Crl { path: path.to_owned(), reason })?;
-        Ok(Arc::new(Self { serials, source: path.display().to_string() }))
+        Ok(Self { serials, source: path.display().to_string() })
     }
 
     /// Rejects a chain if it contains a revoked certificate.
@@ -56,40 +54,6 @@ impl RevokedSerials {
             kind: CertificateError::Revoked,
             message: format!("transport: certificate serial {serial} revoked by {source} ({certificate})"),
         })
-    }
-}
-
-/// The lists that are in use; `None` if there is no file.
-#[derive(Default)]
-pub(crate) struct CurrentCrls(watch::Sender<Option<Arc<RevokedSerials>>>);
-
-impl CurrentCrls {
-    pub(crate) fn set(&self, revoked: Option<Arc<RevokedSerials>>) {
-        self.0.send_replace(revoked);
-    }
-
-    /// Completes when a certificate of `chain` is revoked.
-    pub(crate) fn wait_revoked(
-        &self,
-        chain: Option<&[CertificateDer<'static>]>,
-    ) -> impl Future<Output = ()> + use<> {
-        let chain = chain.filter(|_| self.0.borrow().is_some()).unwrap_or_default().to_vec();
-        let mut lists = self.0.subscribe();
-        async move {
-            while let Some((leaf, others)) = chain.split_first() {
-                let revoked = lists.borrow_and_update().clone();
-                if let Some(Err(rejection)) = revoked.map(|revoked| revoked.check(leaf, others)) {
-                    return tracing::warn!(
-                        error = rejection.message,
-                        "closed a connection whose certificate was revoked"
-                    );
-                }
-                if lists.changed().await.is_err() {
-                    break;
-                }
-            }
-            std::future::pending::<()>().await;
-        }
     }
 }
 

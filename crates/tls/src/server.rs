@@ -6,12 +6,11 @@
 use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use rustls::server::{Acceptor, NoServerSessionStorage};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls::{AlertDescription, ServerConfig};
 use telemetry::Registry;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -24,10 +23,9 @@ use crate::expiry::CertExpiry;
 use crate::handshake_limit::HandshakeLimit;
 use crate::metrics::HandshakeMetrics;
 use crate::reject_log::RejectLog;
-use crate::reload::{FileSource, Reloadable};
-use crate::revocation::{CurrentCrls, RevokedSerials};
-use crate::settings::{CertPair, ServerSettings, Trust};
-use crate::trust::TrustedCas;
+use crate::reload::{ConfigSource, FileContents, Reloadable, Watched, WatchedFiles};
+use crate::settings::{ServerSettings, Trust};
+use crate::trust::CertUsage;
 use crate::verifiers::ClientVerifier;
 use crate::{TlsError, files, reject_reason, san_check};
 
@@ -57,7 +55,7 @@ pub struct Server {
     registry: Registry,
 }
 
-struct ServerConfigSource(ServerSettings, CurrentCrls);
+struct ServerConfigSource(ServerSettings);
 
 /// The values that are built from the files.
 struct LoadedConfig {
@@ -88,12 +86,18 @@ impl Server {
                 "ignoring cipher suites without forward secrecy or AEAD"
             );
         }
+        let rules = settings.rules.as_ref();
+        let watched = WatchedFiles {
+            own: Some(Watched::pair(&settings.pair)?),
+            revoked: rules.and_then(|rules| rules.crl.as_deref()).map(Watched::crl).transpose()?,
+            roots: rules.map(|rules| Watched::roots(&rules.trust)).transpose()?,
+        };
         let server = Self {
             handshake_limit: HandshakeLimit::new(settings.handshakes_max),
             reject_log: RejectLog::new(side),
             metrics: HandshakeMetrics::register(registry, side),
             registry: registry.clone(),
-            loaded: Reloadable::new(ServerConfigSource(settings, CurrentCrls::default()))?,
+            loaded: Reloadable::new(ServerConfigSource(settings), watched)?,
         };
         server.check_expiry();
         Ok(Arc::new(server))
@@ -114,9 +118,9 @@ impl Server {
         (self.settings().side.label(), self.current_config().expiries.clone())
     }
 
-    /// Completes when the client's certificate is revoked. The connection should be closed then.
+    /// Completes when the client's certificate is revoked, or its CA is removed. The connection should be closed then.
     pub fn wait_revoked<S>(&self, stream: &ServerStream<S>) -> impl Future<Output = ()> + use<S> {
-        self.loaded.source().1.wait_revoked(stream.get_ref().1.peer_certificates())
+        self.loaded.wait_revoked(stream.get_ref().1.peer_certificates(), CertUsage::Client)
     }
 
     /// Performs the handshake on a new socket. A rejected client gets an alert, and the reason is logged.
@@ -261,54 +265,39 @@ impl fmt::Debug for Server {
     }
 }
 
-impl FileSource for ServerConfigSource {
-    type Value = LoadedConfig;
+impl ConfigSource for ServerConfigSource {
+    type Config = LoadedConfig;
 
-    fn files(&self) -> Vec<PathBuf> {
-        let CertPair { cert, key } = self.0.pair.clone();
-        let mut files = vec![cert, key];
-        if let Some(rules) = &self.0.rules {
-            files.extend(rules.crl.clone());
-            if let Trust::File(path) = &rules.trust {
-                files.push(path.clone());
-            }
-        }
-        files
-    }
-
-    fn load(&self) -> Result<LoadedConfig, TlsError> {
+    fn build(&self, FileContents { own, roots, revoked }: FileContents) -> Result<LoadedConfig, TlsError> {
         let settings = &self.0;
         let provider = settings.protocol.crypto_provider();
         let algorithms = provider.signature_verification_algorithms;
         let builder = ServerConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.protocol.versions())?;
-        let (own, chain) = load_certified_key(&settings.pair)?;
-        let mut expiries = vec![CertExpiry::from_chain(&settings.pair.cert, &chain)];
-        let crl = settings.rules.as_ref().and_then(|rules| rules.crl.as_deref());
-        let revoked = crl.map(RevokedSerials::read).transpose()?;
+        let own = own.expect("a server has a certificate");
+        let mut expiries = vec![CertExpiry::from_chain(&settings.pair.cert, &own.chain)];
         let builder = match &settings.rules {
             None => builder.with_no_client_auth(),
             Some(rules) => {
-                let roots = load_roots(&rules.trust)?;
+                let roots = roots.expect("rules have CAs");
                 if let Trust::File(path) = &rules.trust {
-                    expiries.push(CertExpiry::from_roots(path, roots.certificates(), &chain));
+                    expiries.push(CertExpiry::from_roots(path, roots.certificates(), &own.chain));
                 }
                 builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                     hints: roots.subjects(),
                     roots,
-                    revoked: revoked.clone(),
+                    revoked,
                     allowed: rules.allowed.clone(),
                     algorithms,
                 }))
             }
         };
-        let mut config = builder.with_cert_resolver(own);
+        let mut config = builder.with_cert_resolver(Arc::<SingleCertAndKey>::clone(&own.resolver));
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();
         if settings.rules.is_some() {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        self.1.set(revoked);
         Ok(LoadedConfig { config: Arc::new(config), expiries })
     }
 }
@@ -330,33 +319,6 @@ async fn check_first_bytes_are_tls(socket: &TcpStream) -> Result<(), HandshakeEr
 
 fn refused_error(server_name: &str, error: String) -> HandshakeError {
     HandshakeError::Refused { server_name: server_name.to_owned(), error }
-}
-
-/// The trusted CAs. They are not used if `trust` is `Blindly`.
-pub(crate) fn load_roots(trust: &Trust) -> Result<Arc<TrustedCas>, TlsError> {
-    match trust {
-        Trust::File(path) => TrustedCas::read(path).map(Arc::new),
-        Trust::System | Trust::Blindly => TrustedCas::from_system().map(Arc::new),
-    }
-}
-
-/// The key of a pair with its certificates, and these parsed. rustls's own check of a pair refuses version 1.
-pub(crate) fn load_certified_key(
-    pair: &CertPair,
-) -> Result<(Arc<SingleCertAndKey>, Vec<Certificate>), TlsError> {
-    let chain = files::read_certificates(&pair.cert)?;
-    let refused = |reason| TlsError::Certificate { path: pair.cert.clone(), reason };
-    let parsed: Vec<_> =
-        chain.iter().map(|der| Certificate::parse(der).map_err(refused)).collect::<Result<_, _>>()?;
-    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&files::read_key(&pair.key)?);
-    let key = key.map_err(|error| TlsError::Key {
-        path: pair.key.clone(),
-        reason: format!("{error}; an RSA key must have 2048 to 8192 bits"),
-    })?;
-    if key.public_key().zip(parsed.first()).is_some_and(|(public, leaf)| *public != leaf.public_key[..]) {
-        return Err(TlsError::Mismatch { cert: pair.cert.clone(), key: pair.key.clone() });
-    }
-    Ok((Arc::new(CertifiedKey::new(chain, key).into()), parsed))
 }
 
 /// Gives an error of an established connection the text that Go has for it. In TLS 1.3, a client learns only then that its

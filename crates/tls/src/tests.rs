@@ -2,18 +2,22 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::pin::{Pin, pin};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use telemetry::Registry;
 use tempfile::TempDir;
 use time::OffsetDateTime;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::certificate::Certificate;
+use crate::files::OwnCertificate;
 use crate::{
-    AllowedNames, CertPair, Client, ClientCertPolicy, ClientSettings, PortKind, Protocol, Server,
-    ServerSettings, TlsError, Trust, load_or_create_self_signed,
+    AllowedNames, CertPair, Client, ClientCertPolicy, ClientSettings, PortKind, Protocol, RevocableStream,
+    Server, ServerSettings, TlsError, Trust, load_or_create_self_signed,
 };
 
 /// A directory with a CA and the certificates that it signs.
@@ -269,4 +273,110 @@ fn self_signed_certificate_is_reused() {
     assert!(Server::new(settings.clone(), &Registry::new()).is_ok());
     let wrong = ServerSettings { pair: CertPair { key: pair.cert.clone(), cert: pair.cert }, ..settings };
     assert!(matches!(Server::new(wrong, &Registry::new()), Err(TlsError::NoKey { .. })));
+}
+
+/// Both ends of a connection between `server` and `client`. `None` if the server rejects the client.
+async fn connect_in_memory(
+    server: &Server,
+    client: &Client,
+) -> Option<(crate::ServerStream<DuplexStream>, crate::ClientStream<DuplexStream>)> {
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let remote = ([127, 0, 0, 1], 1).into();
+    let (session, stream) =
+        tokio::join!(server.accept_stream(near, remote), client.connect_stream("127.0.0.1", far));
+    Some((session?.stream, stream.expect("the client accepts the server")))
+}
+
+fn has_completed(future: Pin<&mut impl Future<Output = ()>>) -> bool {
+    future.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+}
+
+impl TestCa {
+    /// Replaces the file `name` by one with the content of the files `parts`.
+    fn concatenate(&self, name: &str, parts: &[&str]) {
+        let content: Vec<u8> =
+            parts.iter().flat_map(|part| fs::read(self.path(part)).expect("exists")).collect();
+        fs::write(self.path("staged"), content).expect("written");
+        fs::rename(self.path("staged"), self.path(name)).expect("renamed");
+    }
+
+    /// Writes a CRL that lists the certificates of `pairs`.
+    fn write_crl(&self, name: &str, pairs: &[&CertPair]) {
+        let now = OffsetDateTime::now_utc();
+        let entry = |pair: &&CertPair| rcgen::RevokedCertParams {
+            serial_number: OwnCertificate::read(pair).expect("a pair").chain[0].serial.clone().into(),
+            revocation_time: now,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let params = rcgen::CertificateRevocationListParams {
+            this_update: now,
+            next_update: now + time::Duration::DAY,
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: pairs.iter().map(entry).collect(),
+            key_identifier_method: rcgen::KeyIdMethod::PreSpecified(vec![1]),
+        };
+        fs::write(self.path(name), params.signed_by(&self.ca).expect("signed").der()).expect("written");
+    }
+}
+
+#[tokio::test]
+async fn unusable_file_delays_no_other_file() {
+    for broken in ["server-key.pem", "trusted.pem", "crl"] {
+        let test_ca = TestCa::new();
+        let other = create_ca(&test_ca.dir, "other", OffsetDateTime::now_utc() + time::Duration::days(9));
+        let pair = test_ca.sign("server", &["127.0.0.1"], &[]);
+        let (leaver, newcomer) =
+            (test_ca.sign("leaver", &[], &[]), test_ca.sign_with_issuer(&other, "newcomer", &[], &[]));
+        test_ca.sign("renewed", &["127.0.0.1"], &[]);
+        test_ca.write_crl("crl", &[]);
+        test_ca.write_crl("next-crl", &[&leaver]);
+        test_ca.concatenate("trusted.pem", &["ca.pem"]);
+        let mut settings = test_ca.server_settings(pair, Some("trusted.pem"));
+        settings.rules.as_mut().expect("it has rules").crl = Some(test_ca.path("crl"));
+        let server = Server::new(settings, &Registry::new()).expect("a server");
+
+        test_ca.concatenate("server.pem", &["renewed.pem"]);
+        test_ca.concatenate("server-key.pem", &["renewed-key.pem"]);
+        test_ca.concatenate("trusted.pem", &["ca.pem", "other.pem"]);
+        test_ca.concatenate("crl", &["next-crl"]);
+        test_ca.concatenate(broken, &["leaver-key.pem"]);
+
+        let connect = async |pair| {
+            let client = Client::new(test_ca.client_settings(Some(pair), "ca.pem"), &Registry::new());
+            connect_in_memory(&server, &client.expect("a client")).await
+        };
+        assert_eq!(connect(leaver).await.is_some(), broken == "crl", "{broken}");
+        assert_eq!(connect(newcomer).await.is_some(), broken != "trusted.pem", "{broken}");
+        let (_, stream) = connect(test_ca.sign("honest", &[], &[])).await.expect("it is served");
+        let shown = Certificate::parse(&stream.get_ref().1.peer_certificates().expect("a chain")[0]);
+        let expected = if broken == "server-key.pem" { "server" } else { "renewed" };
+        assert_eq!(shown.expect("a certificate").common_name.as_deref(), Some(expected), "{broken}");
+    }
+}
+
+#[tokio::test]
+async fn connection_ends_on_both_sides_only_when_its_own_ca_is_removed() {
+    let test_ca = TestCa::new();
+    create_ca(&test_ca.dir, "other", OffsetDateTime::now_utc() + time::Duration::days(9));
+    test_ca.concatenate("trusted.pem", &["ca.pem", "other.pem"]);
+    let pair = test_ca.sign("peer", &["127.0.0.1"], &[]);
+    let server = Server::new(test_ca.server_settings(pair.clone(), Some("trusted.pem")), &Registry::new());
+    let client = Client::new(test_ca.client_settings(Some(pair), "trusted.pem"), &Registry::new());
+    let (server, client) = (server.expect("a server"), client.expect("a client"));
+    let (mut incoming, outgoing) = connect_in_memory(&server, &client).await.expect("it is served");
+    let mut at_server = pin!(server.wait_revoked(&incoming));
+    let at_client = Box::pin(client.wait_revoked(&outgoing));
+    let mut outgoing = RevocableStream::new(outgoing, at_client);
+
+    for (remaining, ends) in [("ca.pem", false), ("other.pem", true)] {
+        test_ca.concatenate("trusted.pem", &[remaining]);
+        // As the monitor does.
+        drop((server.expiries(), client.expiries()));
+        assert_eq!(has_completed(at_server.as_mut()), ends, "{remaining}");
+        incoming.write_u8(1).await.expect("written");
+        assert_eq!(outgoing.read_u8().await.is_err(), ends, "{remaining}");
+    }
+    assert!(has_completed(pin!(server.wait_revoked(&incoming))), "a removal during the handshake is missed");
 }

@@ -90,6 +90,11 @@ impl TrustedCas {
         hinted.map(|root| DistinguishedName::in_sequence(root.anchor.subject.as_ref())).collect()
     }
 
+    /// Whether it has every CA of `other`.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        other.all.iter().all(|wanted| self.all.iter().any(|root| root.der == wanted.der))
+    }
+
     /// The parsed certificates of the CAs.
     pub(crate) fn certificates(&self) -> impl Iterator<Item = &Certificate> {
         self.all.iter().map(|root| &root.certificate)

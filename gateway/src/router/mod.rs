@@ -1,5 +1,6 @@
 //! Routes plain HTTP requests by their paths, like Go's mux, after the checks against web pages.
 
+pub(crate) mod anonymous;
 mod console;
 mod console_api;
 pub(crate) mod expvar;
@@ -53,6 +54,10 @@ pub(crate) async fn handle(
     connection: &Connection,
     shutdown: &Shutdown,
 ) -> Response<Body> {
+    // Boxed, so that other requests need no memory for it.
+    let without_user = (connection.has_certificate && anonymous::take_anonymous_mark(request.headers_mut()))
+        .then(|| Box::new(Connection { peer_name: None, ..connection.clone() }));
+    let connection = without_user.as_deref().unwrap_or(connection);
     match shared.cors.check(&request, connection.kind()) {
         Ok(()) => {}
         Err(error) if connection.has_console && console::is_exempt(&request, &error) => {}

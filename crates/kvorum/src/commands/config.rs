@@ -13,6 +13,7 @@ use flags::{Effect, Flag};
 
 use super::lockout;
 use crate::config::Config;
+use crate::config::tls::{Acceptor, UnenforcedRuleError};
 use crate::proxy::v2::ProcessRole;
 use crate::runtime::listener_plan::ListenerPlan;
 use crate::runtime::{preflight, root_password};
@@ -105,8 +106,23 @@ pub(super) fn read_role_and_config(
 ) -> Result<(ProcessRole, Config), Box<dyn Error>> {
     settings.check_paths()?;
     let role = ProcessRole::choose(settings)?;
-    let config = Config::load(settings, environment);
+    let config = Config::load(settings, environment).and_then(|config| {
+        check_certificate_rules(&role, &config)?;
+        Ok(config)
+    });
     Ok((role, config.map_err(|refused| with_quoted_values(refused, &settings.quoted_values()))?))
+}
+
+fn check_certificate_rules(role: &ProcessRole, config: &Config) -> Result<(), UnenforcedRuleError> {
+    // A metrics URL without TLS serves no keys, and kubeadm always has one for its probes.
+    let metrics = config.listen_metrics_urls.iter().filter(|url| url.scheme().is_tls());
+    let clients = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
+    let listened: Vec<_> = clients.chain(metrics).cloned().collect();
+    if let ProcessRole::Proxy(_) = role {
+        return config.client_security.check_rules_apply(&listened, Acceptor::V2Proxy);
+    }
+    config.client_security.check_rules_apply(&listened, Acceptor::Member)?;
+    config.peer_security.check_rules_apply(&config.listen_peer_urls, Acceptor::Member)
 }
 
 /// All effective settings, in the format of a configuration file, optionally with the source of each value.

@@ -1,6 +1,7 @@
 //! The TLS settings for clients and for members, and the TLS configurations that are built from them.
 //!
 //! INVARIANT: an https URL is never served without TLS, and only with the certificates that the flags ask for.
+//! INVARIANT: where other machines can connect, a rule for certificates applies, or the start is refused.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use tls::{
 use tracing::{info, warn};
 use types::{MemberUrl, Scheme};
 
+use crate::config::urls::admits_other_machines;
 use crate::config::{bool_flag, u64_flag};
 
 /// Maximum number of concurrent client handshakes. Above it, the oldest one is dropped.
@@ -77,6 +79,52 @@ pub enum TlsFlagError {
     NoValidity,
 }
 
+/// A rule for certificates would not keep other machines out.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UnenforcedRuleError {
+    #[error(
+        "--{flag} cannot protect an http URL: other machines would use {url} without a certificate; change that URL to https or \
+         to a loopback address, or remove the flag"
+    )]
+    PlainUrl { flag: &'static str, url: MemberUrl },
+    #[error(
+        "--{flag} needs --{ca_flag}: without it, other machines would use {url} without a certificate from your CA; set that \
+         file, or remove the flag"
+    )]
+    NoCa { flag: &'static str, ca_flag: &'static str, url: MemberUrl },
+}
+
+/// Who accepts the connections that a [`Security`] is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Acceptor {
+    Member,
+    V2Proxy,
+}
+
+/// The names of one side's flags that restrict certificates.
+struct RuleFlags {
+    cert_auth: &'static str,
+    common_names: &'static str,
+    hosts: &'static str,
+    crl: &'static str,
+    trusted_ca: &'static str,
+}
+
+const CLIENT_RULE_FLAGS: RuleFlags = RuleFlags {
+    cert_auth: "client-cert-auth",
+    common_names: "client-cert-allowed-cn",
+    hosts: "client-cert-allowed-hostname",
+    crl: "client-crl-file",
+    trusted_ca: "trusted-ca-file",
+};
+const PEER_RULE_FLAGS: RuleFlags = RuleFlags {
+    cert_auth: "peer-client-cert-auth",
+    common_names: "peer-cert-allowed-cn",
+    hosts: "peer-cert-allowed-hostname",
+    crl: "peer-crl-file",
+    trusted_ca: "peer-trusted-ca-file",
+};
+
 /// The TLS settings of one side: clients or members.
 #[derive(Clone, Debug)]
 pub struct Security {
@@ -97,15 +145,16 @@ pub struct Security {
 impl Security {
     /// The settings for clients.
     pub(crate) fn for_clients(settings: &Settings) -> Result<Self, TlsFlagError> {
-        let allowed = allowed_cert_names(settings, "client-cert-allowed-cn", "client-cert-allowed-hostname")?;
+        let flags = &CLIENT_RULE_FLAGS;
+        let allowed = allowed_cert_names(settings, flags.common_names, flags.hosts)?;
         Ok(Self {
             side: PortKind::Client,
             cert: settings.path_value("cert-file"),
             key: settings.path_value("key-file"),
             client_pair: (None, None),
-            trusted_ca: settings.path_value("trusted-ca-file"),
-            crl: settings.path_value("client-crl-file"),
-            client_cert_auth: bool_flag(settings, "client-cert-auth"),
+            trusted_ca: settings.path_value(flags.trusted_ca),
+            crl: settings.path_value(flags.crl),
+            client_cert_auth: bool_flag(settings, flags.cert_auth),
             allowed,
             auto: bool_flag(settings, "auto-tls"),
             from_own_address: false,
@@ -116,7 +165,8 @@ impl Security {
 
     /// The settings for members.
     pub(crate) fn for_peers(settings: &Settings) -> Result<Self, TlsFlagError> {
-        let allowed = allowed_cert_names(settings, "peer-cert-allowed-cn", "peer-cert-allowed-hostname")?;
+        let flags = &PEER_RULE_FLAGS;
+        let allowed = allowed_cert_names(settings, flags.common_names, flags.hosts)?;
         Ok(Self {
             side: PortKind::Peer,
             cert: settings.path_value("peer-cert-file"),
@@ -125,15 +175,57 @@ impl Security {
                 settings.path_value("peer-client-cert-file"),
                 settings.path_value("peer-client-key-file"),
             ),
-            trusted_ca: settings.path_value("peer-trusted-ca-file"),
-            crl: settings.path_value("peer-crl-file"),
-            client_cert_auth: bool_flag(settings, "peer-client-cert-auth"),
+            trusted_ca: settings.path_value(flags.trusted_ca),
+            crl: settings.path_value(flags.crl),
+            client_cert_auth: bool_flag(settings, flags.cert_auth),
             allowed,
             auto: bool_flag(settings, "peer-auto-tls"),
             from_own_address: !bool_flag(settings, "peer-skip-client-san-verification"),
             cert_validity: cert_validity(settings)?,
             protocol: protocol_settings(settings)?,
         })
+    }
+
+    fn rule_flags(&self) -> &'static RuleFlags {
+        match self.side {
+            PortKind::Client => &CLIENT_RULE_FLAGS,
+            PortKind::Peer => &PEER_RULE_FLAGS,
+        }
+    }
+
+    /// Fails if other machines can reach one of the `listened` URLs, and a rule that is set would not apply there.
+    pub(crate) fn check_rules_apply(
+        &self,
+        listened: &[MemberUrl],
+        acceptor: Acceptor,
+    ) -> Result<(), UnenforcedRuleError> {
+        let flags = self.rule_flags();
+        let cert_auth = self.client_cert_auth.then_some(flags.cert_auth);
+        let names = match self.allowed {
+            AllowedNames::All => None,
+            AllowedNames::CommonNames(_) => Some(flags.common_names),
+            AllowedNames::Hosts(_) => Some(flags.hosts),
+        };
+        let crl = self.crl.is_some().then_some(flags.crl);
+        let trusted_ca = self.trusted_ca.is_some().then_some(flags.trusted_ca);
+        let (encrypted, plain): (Vec<_>, Vec<_>) =
+            listened.iter().filter(|url| admits_other_machines(url)).partition(|url| url.scheme().is_tls());
+        let needs_https = match (self.side, acceptor) {
+            (PortKind::Client, Acceptor::Member) => cert_auth.or(names).or(crl).or(trusted_ca),
+            // The CAs and the CRL also verify the members that it calls.
+            (PortKind::Client, Acceptor::V2Proxy) => cert_auth.or(names),
+            // While a cluster moves to https, a member first calls the others with these rules, and then listens with both schemes.
+            (PortKind::Peer, _) => cert_auth.filter(|_| encrypted.is_empty()),
+        };
+        if let (Some(flag), Some(&url)) = (needs_https, plain.first()) {
+            return Err(UnenforcedRuleError::PlainUrl { flag, url: url.clone() });
+        }
+        match (cert_auth.or(names).or(crl), trusted_ca, encrypted.first().or(plain.first())) {
+            (Some(flag), None, Some(&url)) => {
+                Err(UnenforcedRuleError::NoCa { flag, ca_flag: flags.trusted_ca, url: url.clone() })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// For the peers: whether their port requires a certificate that no client of `clients` has.
@@ -240,7 +332,7 @@ impl Security {
             protocol: self.protocol.clone(),
             inside: Vec::new(),
         };
-        match Client::with_crl(settings, self.crl.clone(), registry) {
+        match Client::with_crl(settings, self.crl.as_deref(), registry) {
             Ok(client) => Ok(Some(client)),
             // This is an error only if a member uses https, and then the check of its URL reports what is missing.
             Err(TlsError::SystemRoots(_)) if self.is_empty() => Ok(None),
@@ -294,10 +386,7 @@ impl Security {
                 warn!(%url, "scheme is HTTP while key and cert files are present; ignoring key and cert files");
             }
             if self.client_cert_auth {
-                let flag = match self.side {
-                    PortKind::Client => "--client-cert-auth",
-                    PortKind::Peer => "--peer-client-cert-auth",
-                };
+                let flag = format!("--{}", self.rule_flags().cert_auth);
                 warn!(%url, "scheme is HTTP while {flag} is enabled; ignoring client cert auth for this URL");
             }
         }

@@ -68,3 +68,8 @@ fn default_route_address() -> Option<IpAddr> {
     socket.connect((TEST_NET_ADDRESS, 9)).ok()?;
     socket.local_addr().ok().map(|address| address.ip()).filter(|address| !address.is_unspecified())
 }
+
+/// Whether other machines can connect to a listener at `url`.
+pub(crate) fn admits_other_machines(url: &MemberUrl) -> bool {
+    membership::is_wildcard(url) || !membership::is_loopback(url)
+}

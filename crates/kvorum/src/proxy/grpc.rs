@@ -11,6 +11,7 @@ use tls::{AllowedNames, CertPair, ClientCertPolicy, PortKind, Protocol, ServerSe
 use tracing::{info, warn};
 
 use crate::config::tls::{SecurityError, TlsFlagError};
+use crate::config::urls::admits_other_machines;
 use crate::proxy::flags::Options;
 use crate::proxy::{RunningProxy, StartError, cert_common_name};
 
@@ -23,6 +24,7 @@ const VALIDITY_YEARS_MAX: u64 = 1000;
 
 pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError> {
     let (registry, address) = (Registry::new(), options.text_value("listen-addr"));
+    check_crl_applies(options)?;
     let listener = options.bind_listener("listen-addr", address).await?;
     let mut proxy = GrpcProxy::new(options.endpoints(listener.local_addr()?)?);
     proxy.client = client_config(options)?;
@@ -105,6 +107,17 @@ fn client_config(options: &Options) -> Result<client::Config, StartError> {
         reply_bytes_max: options.bytes_value("max-recv-bytes").unwrap_or(defaults.reply_bytes_max),
         ..defaults
     })
+}
+
+/// Without a CA, clients show no certificate, so a CRL would keep no other machine out.
+fn check_crl_applies(options: &Options) -> Result<(), StartError> {
+    let urls = options.listen_urls("listen-addr", options.text_value("listen-addr"))?;
+    let is_ignored =
+        options.path_value("client-crl-file").is_some() && options.path_value("trusted-ca-file").is_none();
+    if is_ignored && urls.iter().any(admits_other_machines) {
+        return Err(options.value_error("trusted-ca-file", "--client-crl-file requires it"));
+    }
+    Ok(())
 }
 
 fn server_tls(options: &Options, registry: &Registry) -> Result<Option<Arc<tls::Server>>, StartError> {

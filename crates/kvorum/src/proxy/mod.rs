@@ -88,12 +88,15 @@ impl Options {
         StartError::Value { flag, value: self.text_value(flag).to_owned(), reason: reason.to_string() }
     }
 
-    /// Binds `host:port`, where an empty host means all addresses.
-    async fn bind_listener(&self, flag: &'static str, address: &str) -> Result<TcpListener, StartError> {
+    /// Parses `host:port`, where an empty host means all addresses.
+    fn listen_urls(&self, flag: &'static str, address: &str) -> Result<Vec<types::MemberUrl>, StartError> {
         let all = if address.starts_with(':') { "0.0.0.0" } else { "" };
-        let urls =
-            parse_urls(&format!("http://{all}{address}")).map_err(|error| self.value_error(flag, &error))?;
-        let mut listening = listen(&urls, flag, false).await?;
+        parse_urls(&format!("http://{all}{address}")).map_err(|error| self.value_error(flag, &error))
+    }
+
+    /// Binds `host:port`.
+    async fn bind_listener(&self, flag: &'static str, address: &str) -> Result<TcpListener, StartError> {
+        let mut listening = listen(&self.listen_urls(flag, address)?, flag, false).await?;
         Ok(listening.pop().ok_or_else(|| self.value_error(flag, "it must be host:port"))?.listener)
     }
 

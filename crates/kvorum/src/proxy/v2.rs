@@ -2,7 +2,6 @@
 //! process is a member or a proxy.
 
 use std::error::Error;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ::proxy::{ClusterFile, Port, V2Proxy};
@@ -14,7 +13,7 @@ use telemetry::Registry;
 use tracing::{info, warn};
 
 use crate::config::{Config, bool_flag, duration_flag};
-use crate::proxy::{RunningProxy, StartError, cert_common_name};
+use crate::proxy::{RunningProxy, StartError};
 use crate::runtime::launch::LaunchError;
 use crate::runtime::listen::{listen_to_clients, ports};
 use crate::runtime::listener_plan::ListenerPlan;
@@ -70,8 +69,6 @@ pub(crate) struct Options {
     read_timeout: Duration,
     /// Whether connections to client URLs use the TLS flags for members.
     uses_peer_tls: bool,
-    /// The certificate of these connections.
-    certificate: Option<PathBuf>,
     unused: Vec<&'static str>,
 }
 
@@ -113,8 +110,8 @@ impl ProcessRole {
 impl Options {
     fn read(settings: &Settings) -> Self {
         let path = |flag: &str| settings.path_value(flag);
-        let peer_certificate = path("peer-client-cert-file").or_else(|| path("peer-cert-file"));
-        let has_peer_tls = peer_certificate.is_some()
+        let has_peer_tls = path("peer-client-cert-file").is_some()
+            || path("peer-cert-file").is_some()
             || path("peer-trusted-ca-file").is_some()
             || bool_flag(settings, "peer-auto-tls");
         let uses_peer_tls = has_peer_tls && path("cert-file").is_none() && !bool_flag(settings, "auto-tls");
@@ -133,7 +130,6 @@ impl Options {
             write_timeout: duration_flag(settings, "proxy-write-timeout"),
             read_timeout: duration_flag(settings, "proxy-read-timeout"),
             uses_peer_tls,
-            certificate: if uses_peer_tls { peer_certificate } else { path("cert-file") },
             unused: given.map(|flag| flag.name).filter(|name| !is_used(name)).collect(),
         }
     }
@@ -199,25 +195,12 @@ pub(crate) async fn start(options: &Options, config: &Config) -> Result<RunningP
         .with_client("peer", proxy.peer_tls.as_ref())
         .with_client("member", proxy.client_tls.as_ref());
     tokio::spawn(certificates.run(registry.clone()));
-    options.certificate.as_deref().map(warn_if_cert_has_common_name).transpose()?;
     let running = RunningProxy::new(&registry, &config.gateway_limits)?;
     proxy.start(&running.server, clients, monitors).await;
     for url in &urls {
         info!(host = %url, "v2 proxy started listening on client requests");
     }
     Ok(running)
-}
-
-/// Hosts with a v2 proxy usually have one certificate for everything, so that it cannot be refused.
-fn warn_if_cert_has_common_name(file: &Path) -> Result<(), tls::TlsError> {
-    if let Some(name) = cert_common_name(file)? {
-        warn!(
-            { "common-name" } = name, { "cert-file" } = %file.display(),
-            "members with --client-cert-auth give the permissions of this v2 user, if it exists, to every caller \
-             of the proxy who sends no password"
-        );
-    }
-    Ok(())
 }
 
 async fn initial_peer_urls(startup: &startup::StartupSettings) -> Result<Vec<String>, StartError> {

@@ -1,6 +1,7 @@
 //! The v2 proxy: forwards HTTP requests to the members, which it learns from their peer ports.
 //!
 //! INVARIANT: no request of a client reaches a member's console, which may take the proxy's certificate for a v3 user.
+//! INVARIANT: only a caller on loopback or a Unix socket can act as the user of the proxy's certificate.
 
 mod cluster;
 mod probe;
@@ -228,6 +229,7 @@ impl Handler {
             target: head.uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/")),
             headers: forwarded_headers(head.headers, address),
             body: buffered.bytes.clone(),
+            is_from_remote: address.is_some_and(|address| !address.is_loopback()),
         };
         match self.upstream.send(&outgoing).await {
             Ok(mut reply) => {

@@ -43,12 +43,20 @@ pub(super) struct OutgoingRequest {
     pub(super) target: PathAndQuery,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
+    /// Whether its caller may be on another machine.
+    pub(super) is_from_remote: bool,
 }
 
 impl OutgoingRequest {
     pub(super) fn get(target: &'static str) -> Self {
         let target = PathAndQuery::from_static(target);
-        Self { method: Method::GET, target, headers: HeaderMap::new(), body: Bytes::new() }
+        Self {
+            method: Method::GET,
+            target,
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
+            is_from_remote: false,
+        }
     }
 
     fn is_retryable(&self) -> bool {
@@ -263,6 +271,10 @@ impl Upstream {
         // Over TLS, the member judges an origin that the proxy does not list, because the proxy may show a certificate.
         if !member.endpoint().is_secure(self.config.prefers_tls) {
             cors::strip_browser_headers(request.headers_mut());
+        } else if outgoing.is_from_remote
+            && self.config.tls.as_ref().is_some_and(|tls| tls.grpc_client().may_name_user())
+        {
+            wire::mark_anonymous(&mut request);
         }
         self.via.add_to_headers(request.headers_mut());
         if let Ok(host) = member.endpoint().authority().parse() {

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use ::tests::{ServerBinary, etcdctl, free_port};
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
 
 use crate::proxy::{ChildProcess, Proxy, ProxyKind, expect_error_text, start_node};
@@ -218,7 +218,47 @@ fn v2_proxy_uses_tls_on_both_sides() -> anyhow::Result<()> {
     // As on hosts with Flannel: plain HTTP for local clients, and the peer certificate for the members.
     let local = Proxy::start(ProxyKind::V2, peers, &as_strs(&secured.server_flags("peer-", "member")))?;
     ensure!(local.http_request("GET", "/v2/keys/k")?.body_text().contains(r#""value":"1""#));
-    local.process.wait_for_output("give the permissions of this v2 user")
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-interop: needs curl and OpenSSL"]
+fn v2_proxy_lends_its_user_only_to_local_callers() -> anyhow::Result<()> {
+    let (secured, _member) = TlsMember::start()?;
+    let ctl = |arguments: &[&str]| secured.run_etcdctl(&secured.url, arguments).map(drop);
+    ctl(&["role", "add", "v2-anonymous"])?;
+    ctl(&["role", "grant-permission", "v2-anonymous", "readwrite", "/open/", "--prefix"])?;
+    etcdctl::create_users(ctl)?;
+    let (port, socket) = (free_port()?, secured.file_path("proxy.socket"));
+    let listen = format!("--listen-client-urls=http://127.0.0.1:{port},unix://{socket}");
+    let flags = [secured.server_flags("peer-", "root"), vec![listen]].concat();
+    let _proxy = Proxy::start(ProxyKind::V2, std::slice::from_ref(&secured.peer_url), &as_strs(&flags))?;
+    // The proxy listens on loopback, and sees a connection from another address of this machine as a remote one.
+    let addresses = String::from_utf8(Command::new("hostname").arg("-I").output()?.stdout)?;
+    let address = addresses.split_whitespace().find(|address| address.contains('.'));
+    let remote = ["--interface", address.context("this machine has only loopback")?];
+    let put = |source: &[&str], more: &[&str], path: &str| {
+        let url = format!("http://127.0.0.1:{port}{path}");
+        let request = ["-XPUT", "-dvalue=1", "-o/dev/null", "-w%{http_code}", &url];
+        secured.run_curl(false, &[source, more, &request].concat())
+    };
+
+    assert_eq!(put(&[], &[], "/v2/keys/loopback")?, "201");
+    assert_eq!(put(&["--unix-socket", &socket], &[], "/v2/keys/socket")?, "201");
+    assert_eq!(put(&remote, &["-uroot:secret"], "/v2/keys/password")?, "201");
+    assert_eq!(put(&remote, &[], "/v2/keys/open/key")?, "201");
+    for more in [
+        &[][..],
+        &["-HAuthorization;"],
+        &["-uroot:secret", "-HConnection: authorization"],
+        &["-HX-Forwarded-For: 127.0.0.1"],
+        &["--http2-prior-knowledge"],
+    ] {
+        for path in ["/v2/keys/closed", "/%762/keys/closed", "/v2/auth/roles/new"] {
+            assert_eq!(put(&remote, more, path)?, "401", "{more:?} {path}");
+        }
+    }
+    Ok(())
 }
 
 #[test]

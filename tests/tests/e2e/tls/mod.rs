@@ -21,6 +21,7 @@ mod reconfiguration;
 mod refused_bodies;
 mod rehearsal;
 mod startup_errors;
+mod unenforced_rules;
 mod users;
 mod v2;
 mod valid_certificates;
