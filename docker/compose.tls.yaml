@@ -41,8 +41,8 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: "https://${KVORUM_ADVERTISE_HOST:-172.30.79.12}:32379"
     volumes: ["certs:/certs:ro"]
 
-  # Creates the certificates in the folder `certs`, and copies the members' files into their volume. It runs as root,
-  # because the folder belongs to you and the volume to the members' user.
+  # Creates the certificates in the folder `certs`, and copies the members' files into their volume, with the hash of root's
+  # password if that folder has one. It runs as root, because the folder belongs to you and the volume to the members' user.
   tls-init:
     image: "${KVORUM_IMAGE:-kvorum}"
     profiles: ["tls-init"]

@@ -1,4 +1,4 @@
-//! Reads passwords, without echo on a terminal, otherwise as a line from stdin.
+//! Reads passwords, without echo on a terminal, otherwise as a line from stdin, and hashes them.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
@@ -10,9 +10,18 @@ use crate::error::CliError;
 use crate::output::eprint_text;
 use crate::terminal::TerminalGuard;
 
+/// The file with the hash of root's password, for the members' `--initial-root-password-file`.
+pub(crate) const PASSWORD_HASH_FILE: &str = "root-password.bcrypt";
+/// The default of `--bcrypt-cost`.
+const BCRYPT_COST: u32 = 10;
 const CTRL_C: u8 = 3;
 /// The longest line that a terminal of Linux passes on.
 const LINE_BYTES_MAX: usize = 4096;
+
+/// The content of [`PASSWORD_HASH_FILE`].
+pub(crate) fn hash_line(password: &str) -> bcrypt::BcryptResult<String> {
+    Ok(bcrypt::hash(password, BCRYPT_COST)? + "\n")
+}
 
 /// Asks for a password with this prompt.
 pub(crate) fn prompt(words: &str) -> Result<String, CliError> {

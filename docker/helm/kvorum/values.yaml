@@ -64,7 +64,7 @@ tls:
 peerNetworkTrusted: false
 
 auth:
-  # A secret with the key `password`. With it, a new cluster serves nobody until it has the user root and authentication.
+  # A secret with the key `password`. With it, a cluster that starts without users serves nobody until it has the user root and authentication.
   # To change the password, follow the guide.
   rootSecret: ""
   # Each gets a role of its name. The secret has the key `password`.

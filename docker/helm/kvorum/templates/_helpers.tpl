@@ -74,13 +74,18 @@ spec:
 {{- end }}
 
 {{/*
-The members' --initial-root-password-file, with which they serve nobody until authentication is on. A release that runs without it never
-gets it: its cluster may be open, and a restarted member would not be ready before the job has run, which `--wait` starts after the rollout.
+The members' --initial-root-password-file, with which they serve nobody until authentication is on. A release that runs without it does
+not get it here: its cluster may be open, and a restarted member would not be ready before the job has run, which `--wait` starts after the
+rollout. It gets the setting from a hook that follows that job: see users.yaml.
 */}}
 {{- define "kvorum.rootPasswordFile" -}}
 {{- $stored := lookup "v1" "ConfigMap" .Release.Namespace (include "kvorum.fullname" .) -}}
 {{- $before := dig "data" "ETCD_INITIAL_ROOT_PASSWORD_FILE" "" $stored -}}
-{{- if and (include "kvorum.mountsRootSecret" .) (or (not $stored) $before) }}/etc/kvorum/root/password{{ end -}}
+{{- if and (include "kvorum.mountsRootSecret" .) (or (not $stored) $before) }}{{ include "kvorum.rootPasswordPath" . }}{{ end -}}
+{{- end }}
+
+{{- define "kvorum.rootPasswordPath" -}}
+/etc/kvorum/root/password
 {{- end }}
 
 {{/* The members' --v2-bridge-prefix, as far as the values show it. An argument overrides the variable, and the last one counts. */}}

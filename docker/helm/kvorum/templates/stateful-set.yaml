@@ -154,6 +154,10 @@ spec:
             - name: ETCD_INITIAL_ROOT_PASSWORD_FILE
               valueFrom:
                 configMapKeyRef: {name: {{ quote $fullname }}, key: ETCD_INITIAL_ROOT_PASSWORD_FILE, optional: true}
+            # It counts while the previous variable is empty.
+            - name: KVORUM_DEFAULT_INITIAL_ROOT_PASSWORD_FILE
+              valueFrom:
+                configMapKeyRef: {name: "{{ $fullname }}-auth-enabled", key: file, optional: true}
             {{- end }}
             {{- with .Values.maxLevel }}
             # Older versions ignore the variable, but would refuse the flag.

@@ -98,3 +98,25 @@ spec:
         {{- end }}
 {{- end }}
 {{- end }}
+{{- /*
+Members read this when their container starts, so it needs no rollout. A hook outlives its release, so one without auth.rootSecret empties it.
+*/}}
+{{- $storedFile := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-auth-enabled" $fullname) | dig "data" "file" "" }}
+{{- $needsFile := and (include "kvorum.mountsRootSecret" .) (not (include "kvorum.rootPasswordFile" .)) }}
+{{- $file := ternary (include "kvorum.rootPasswordPath" .) "" (not (empty $needsFile)) }}
+{{- if and (ne $file $storedFile) (not .Values.restore.enabled) }}
+---
+# A release that got auth.rootSecret by an upgrade requires authentication from here on, also after the loss of all volumes.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $fullname }}-auth-enabled
+  labels: {{- include "kvorum.selector" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: post-install,post-upgrade
+    # Only after the job has enabled authentication.
+    helm.sh/hook-weight: "2"
+    helm.sh/hook-delete-policy: before-hook-creation
+data:
+  file: {{ quote $file }}
+{{- end }}

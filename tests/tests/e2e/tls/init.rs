@@ -152,3 +152,25 @@ fn tls_init_names_kept_certificates_that_do_not_fit() -> anyhow::Result<()> {
     remove("ca")?;
     expect(&["--hosts=b"], 3, "not signed by the new CA")
 }
+
+#[test]
+fn hash_of_roots_password_reaches_every_new_member_dir() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    fs::write(dir.path().join("input"), "two words\n")?;
+    let mut command = etcdctl::kvorumctl_command()?;
+    command.args(["tls", "init", "--hosts=a", "--root-password"]).current_dir(&dir);
+    let refused = command.output()?;
+    ensure!(String::from_utf8_lossy(&refused.stderr).contains("empty password"), "{refused:?}");
+    ensure!(command.stdin(fs::File::open(dir.path().join("input"))?).output()?.status.success());
+
+    ensure!(run_tls_init(dir.path(), &["--hosts=a", "--member-dir=."])?.status.success());
+    let file = dir.path().join("root-password.bcrypt");
+    assert_eq!(file.metadata()?.permissions().mode() & 0o777, 0o600);
+    let setting = format!("--initial-root-password-file={}", file.display());
+    let member = StandaloneServer::start(&ServerBinary::kvorum()?, &[&setting])?;
+    member.wait_log_line(&["turned authentication on"])?;
+    let list = |user| etcdctl::kvorumctl(&["--endpoints", &member.url(), user, "user", "list"]);
+    assert_eq!(list("--user=root:two words")?, "root\n");
+    ensure!(list("--user=root:two").is_err());
+    Ok(())
+}

@@ -13,6 +13,7 @@ use tls::{CertFiles, CertRequest, GeneratedCertPair, generate_certs};
 
 use crate::error::{CliError, CliResult};
 use crate::output::{eprint_line, print};
+use crate::password::{self, PASSWORD_HASH_FILE};
 use crate::session::Session;
 
 /// The common name of the peer certificate. One CA signs everything, so this name is what tells members from clients.
@@ -38,9 +39,12 @@ pub(crate) struct TlsInitArgs {
     /// Directory for the files.
     #[arg(long, default_value = "certs", value_name = "DIR")]
     dir: PathBuf,
-    /// Also copy the five files that members need into this existing directory, in place of older ones. If root runs the command, new files in both directories then belong to that directory's owner.
+    /// Also copy the files that members need into this existing directory, in place of older ones. If root runs the command, new files in both directories then belong to that directory's owner.
     #[arg(long, value_name = "DIR")]
     member_dir: Option<PathBuf>,
+    /// Also ask for root's password, and write its hash to root-password.bcrypt, for the members' --initial-root-password-file. This replaces an older hash.
+    #[arg(long)]
+    root_password: bool,
     /// Common name of the client certificate; with --client-cert-auth it is the user name.
     #[arg(long, default_value = DEFAULT_CLIENT, value_name = "NAME")]
     client: String,
@@ -75,6 +79,8 @@ impl TlsInitArgs {
                 "--client must not be {PEER_NAME:?}: members accept a certificate with that name on their peer port"
             )));
         }
+        let ask = || password::prompt("Password of root: ").and_then(password::require_non_empty);
+        let root_password = self.root_password.then(ask).transpose()?;
         // The printed flags contain absolute paths, so that they work in any directory.
         let folder = std::path::absolute(&self.dir).map_err(|error| CliError::io(error.to_string()))?;
         let request = CertRequest {
@@ -85,6 +91,13 @@ impl TlsInitArgs {
             authority_validity: DAY * self.ca_days,
         };
         let files = generate_certs(&request).map_err(|error| CliError::io(error.to_string()))?;
+        if let Some(password) = root_password {
+            let path = request.folder.join(PASSWORD_HASH_FILE);
+            password::hash_line(&password)
+                .map_err(|error| io::Error::other(error.to_string()))
+                .and_then(|line| replace_private_file(&path, line.as_bytes()))
+                .map_err(|error| CliError::io(format!("cannot write {}: {error}", path.display())))?;
+        }
         let text = if let Some(dir) = &self.member_dir {
             install_member_files(&files, &request.folder, dir).map_err(|error| {
                 CliError::io(format!("cannot copy the members' certificates to {}: {error}", dir.display()))
@@ -137,24 +150,35 @@ fn install_member_files(
     source: &Path,
     target: &Path,
 ) -> io::Result<()> {
-    let owner = |dir: &Path| {
-        let about = dir.metadata()?;
-        io::Result::Ok(rustix::process::geteuid().is_root().then_some((about.uid(), about.gid())).unzip())
-    };
-    let (user, group) = owner(source)?;
+    let (user, group) = owner_of_new_files(source)?;
     for made in [authority, server, peer, client].into_iter().filter(|made| !made.is_old) {
         [&made.pair.cert, &made.pair.key].into_iter().try_for_each(|path| lchown(path, user, group))?;
     }
-    let (user, group) = owner(target)?;
-    for path in [&authority.pair.cert, &server.pair.key, &server.pair.cert, &peer.pair.key, &peer.pair.cert] {
-        // Only its owner can read it.
-        let mut copy = tempfile::NamedTempFile::new_in(target)?;
-        io::copy(&mut fs::File::open(path)?, &mut copy)?;
-        fchown(&copy, user, group)?;
-        copy.as_file().sync_all()?;
-        copy.persist(target.join(path.file_name().unwrap_or_default()))?;
+    let hash = Some(source.join(PASSWORD_HASH_FILE)).filter(|path| path.exists());
+    let certificates =
+        [&authority.pair.cert, &server.pair.key, &server.pair.cert, &peer.pair.key, &peer.pair.cert];
+    for path in certificates.into_iter().chain(&hash) {
+        replace_private_file(&target.join(path.file_name().unwrap_or_default()), &fs::read(path)?)?;
     }
-    stdx::sync_path(target)
+    Ok(())
+}
+
+/// If root runs the command, the user and the group of `dir`.
+fn owner_of_new_files(dir: &Path) -> io::Result<(Option<u32>, Option<u32>)> {
+    let about = dir.metadata()?;
+    Ok(rustix::process::geteuid().is_root().then_some((about.uid(), about.gid())).unzip())
+}
+
+/// Replaces a file atomically. Only its owner can read it.
+fn replace_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    let dir = path.parent().unwrap_or(path);
+    let (user, group) = owner_of_new_files(dir)?;
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    io::Write::write_all(&mut file, content)?;
+    fchown(&file, user, group)?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    stdx::sync_path(dir)
 }
 
 fn list_files(CertFiles { authority, server, peer, client }: &CertFiles) -> String {

@@ -51,6 +51,16 @@ fn secure_cluster_survives_interruptions_and_keeps_the_override_file_needs_root(
     let before = state()?;
     network.shell(WORKSTATION, "docker/secure-cluster")?;
     ensure!(state()? == before, "a repeat has changed the cluster");
+
+    // As in a cluster that was secured without the hash.
+    network.shell(
+        WORKSTATION,
+        "rm certs/root-password.bcrypt; sed -i /ROOT_PASSWORD_FILE/d .env; docker/rolling-restart",
+    )?;
+    expect_refusal(network, WORKSTATION, "docker/secure-cluster <<< wrong", "authentication failed")?;
+    network.shell(WORKSTATION, &format!("docker/secure-cluster <<< {PASSWORD}"))?;
+    lose_all_volumes(network)?;
+    check_secured(network)?;
     expect_refusal(network, WORKSTATION, "mv certs lost; docker/secure-cluster", "certs/ca.pem is missing")
 }
 
@@ -75,7 +85,19 @@ fn secure_cluster_finishes_steps_by_hand_needs_root() -> anyhow::Result<()> {
     let revoke = revoke.with_context(|| format!("the open guest is not reported: {printed}"))?;
     network.shell(WORKSTATION, &format!("{revoke} <<< {PASSWORD}"))?;
     run_page(operator)?;
+    check_secured(network)?;
+    lose_all_volumes(network)?;
     check_secured(network)
+}
+
+/// Starts an empty cluster, in which root writes the keys again.
+fn lose_all_volumes(network: &Network) -> anyhow::Result<()> {
+    let script = format!(
+        "docker compose down -v; docker compose run --rm -T tls-init; docker compose up -d --no-build; docker/rolling-restart
+        docker compose exec infra0 kvorumctl --user root:{PASSWORD} put key kept
+        {CURL} -u root:{PASSWORD} https://127.0.0.1:2379/v2/keys/key -X PUT -d value=kept"
+    );
+    network.shell(WORKSTATION, &script).map(drop)
 }
 
 fn start(network: &Network) -> anyhow::Result<Operator<'_>> {

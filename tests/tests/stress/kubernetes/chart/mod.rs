@@ -28,6 +28,10 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+fn parse_objects(yaml: &str) -> anyhow::Result<Vec<Value>> {
+    Ok(serde_norway::Deserializer::from_str(yaml).map(Value::deserialize).collect::<Result<_, _>>()?)
+}
+
 struct Release {
     dir: PathBuf,
     port: u16,
@@ -47,8 +51,7 @@ impl Release {
     }
 
     fn template(&self, words: &str) -> anyhow::Result<Vec<Value>> {
-        let all = self.helm(&format!("template {words}"))?;
-        Ok(serde_norway::Deserializer::from_str(&all).map(Value::deserialize).collect::<Result<_, _>>()?)
+        parse_objects(&self.helm(&format!("template {words}"))?)
     }
 
     fn delete(&self, path: &str) -> anyhow::Result<()> {

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::{CORE, Release, STATEFUL_SET, items, text, with_release};
+use super::{CORE, Release, STATEFUL_SET, items, parse_objects, text, with_release};
 use crate::kubernetes::{ensure_refused, stdout_of};
 
 /// Checks that the alert for a lost majority fires with two of three members down, and not with one.
@@ -174,6 +174,42 @@ fn new_cluster_with_root_secret_requires_authentication_from_its_start() -> anyh
             let file = root_password_file(release, values)?;
             ensure!(file.is_empty() != is_required, "{values}: {file:?}");
         }
+        Ok(())
+    })
+}
+
+/// The hook that gives the members root's password file, if the last upgrade has one.
+fn auth_enabled_hook(release: &Release) -> anyhow::Result<Option<Value>> {
+    let hooks = parse_objects(&release.helm("get hooks prod")?)?;
+    let find = |name| hooks.iter().find(|hook| hook["metadata"]["name"] == name);
+    let weight = |hook: &Value| text(&hook["metadata"]["annotations"]["helm.sh/hook-weight"]).parse::<u8>();
+    if let Some((job, hook)) = find("kv-users").zip(find("kv-auth-enabled")) {
+        ensure!(weight(job)? < weight(hook)?, "it does not wait for the job: {hook}");
+    }
+    Ok(find("kv-auth-enabled").cloned())
+}
+
+#[test]
+#[ignore = "make test-interop: needs Helm and kube-apiserver"]
+fn root_secret_of_an_upgrade_requires_authentication_after_its_job() -> anyhow::Result<()> {
+    with_release(|release| {
+        root_password_file(release, "replicas=3")?;
+        ensure!(auth_enabled_hook(release)?.is_none());
+
+        root_password_file(release, "auth.rootSecret=admin")?;
+        let hook = auth_enabled_hook(release)?.context("no hook")?;
+        let spec = release.member_spec()?;
+        let variable = items(&spec["containers"][0]["env"])
+            .find(|one| one["name"] == "KVORUM_DEFAULT_INITIAL_ROOT_PASSWORD_FILE");
+        let source = &variable.context("no variable")?["valueFrom"]["configMapKeyRef"];
+        ensure!(source["name"] == hook["metadata"]["name"] && source["optional"] == true, "{source}");
+        ensure!(hook["data"][text(&source["key"])] == "/etc/kvorum/root/password", "{hook}");
+
+        release.create(&format!("{CORE}/configmaps"), &hook)?;
+        root_password_file(release, "auth.rootSecret=admin")?;
+        ensure!(auth_enabled_hook(release)?.is_none(), "a member could start while it is replaced");
+        root_password_file(release, "replicas=3")?;
+        ensure!(auth_enabled_hook(release)?.context("the setting stays")?["data"]["file"] == "");
         Ok(())
     })
 }

@@ -16,9 +16,9 @@ use super::directory::{
     ClusterDir, PASSWORD_FILE, PRIVATE, PRIVATE_EXECUTABLE, create_dir, failed, invalid, partial_path,
     read_text, remove_file, sync_parent, write_file,
 };
-use super::settings::PASSWORD_HASH_FILE;
 use crate::error::{CliError, CliResult};
 use crate::output::eprint_line;
+use crate::password::{PASSWORD_HASH_FILE, hash_line};
 
 pub(super) const CA_CERT: &str = "ca.pem";
 const CA_FILES: [&str; 2] = [CA_CERT, "ca-key.pem"];
@@ -36,8 +36,6 @@ const HOSTS_FILE: &str = "hosts";
 
 /// About 190 bits.
 const PASSWORD_LENGTH: usize = 32;
-/// The default of `--bcrypt-cost`.
-const BCRYPT_COST: u32 = 10;
 const VALIDITY: Duration = Duration::from_hours(24 * 1825);
 const CA_VALIDITY: Duration = Duration::from_hours(24 * 3650);
 /// Every command renews what expires within this time.
@@ -154,9 +152,9 @@ fn password_hash(admin: &Path, password: &str) -> Result<Vec<u8>, CliError> {
     if let Some(kept) = kept_hash(admin, password) {
         return Ok(kept.into());
     }
-    let hash = bcrypt::hash(password, BCRYPT_COST)
-        .map_err(|error| invalid(&admin.join(PASSWORD_FILE), &error.to_string()))?;
-    let line = format!("{hash}\n").into_bytes();
+    let line =
+        hash_line(password).map_err(|error| invalid(&admin.join(PASSWORD_FILE), &error.to_string()))?;
+    let line = line.into_bytes();
     write_file(&admin.join(PASSWORD_HASH_FILE), &line, PRIVATE)?;
     Ok(line)
 }

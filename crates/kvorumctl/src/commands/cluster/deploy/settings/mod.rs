@@ -11,6 +11,7 @@ use serde_norway::Value;
 
 pub(super) use self::check::{check, parse};
 use super::description::{Description, Member, Platform};
+use crate::password::PASSWORD_HASH_FILE;
 
 const DIR_SETTINGS: [&str; 4] = ["data-dir", "wal-dir", "snapshot-dir", "archive-dir"];
 /// The unit lets the member write here too.
@@ -20,9 +21,6 @@ const STATE_DIR: &str = "/var/lib/kvorum";
 const DEFAULT_DATA_DIR: &str = "/var/lib/kvorum/data";
 /// The volume for backups in the Compose file.
 const BACKUP_VOLUME: &str = "/backups";
-
-/// The file in a machine's folder `certs` that has the hash of root's password.
-pub(super) const PASSWORD_HASH_FILE: &str = "root-password.bcrypt";
 
 /// The flags of a member, sorted.
 pub(super) fn names<'a>() -> impl Iterator<Item = &'a str> {
