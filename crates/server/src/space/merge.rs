@@ -134,11 +134,12 @@ impl<'a> Merge<'a> {
         }
         let (is_short, mut kept) = (is_short_for_flush(store.disk_space().free, store.unflushed_bytes()), 0);
         if is_short {
-            kept = self.space_to_keep(&reading)?.ok_or_else(|| self.no_room())?;
+            let Some(bytes) = self.space_to_keep(&reading)? else { return self.fail_for_room() };
+            kept = bytes;
             store.coalesce_tombstones()?;
         }
         if !self.stop_on_failure(store.flush_if_fits(kept + RECLAIM_MARGIN_BYTES))? {
-            return Err(self.no_room());
+            return self.fail_for_room();
         }
         if is_short || reading.data.is_low() {
             // The steps can use the space of the WAL that this flush has made unnecessary.
@@ -170,13 +171,17 @@ impl<'a> Merge<'a> {
         Ok(keys?.into_iter().chain(v2?).min().map(|bytes| bytes + bytes.min(unusable)))
     }
 
-    fn no_room(&self) -> DefragmentError {
-        let (copy, volume) =
-            (self.store().compaction_space_estimate(), self.context.disk.readings.latest().data.volume);
+    /// Fails with the space that is missing. The dead rows are measured first, or the operator would have to free room for them too.
+    fn fail_for_room<T>(&mut self) -> Result<T, DefragmentError> {
+        let reading = self.fresh_reading()?;
+        if let Some(scope) = self.policy.scan_after_no_room(Instant::now(), &reading) {
+            self.store().scan_dead_rows(scope, &mut || !self.context.has_ended())?;
+        }
+        let (copy, volume) = (self.store().compaction_space_estimate(), self.fresh_reading()?.data.volume);
         let needed = copy + self.store().unflushed_bytes() + reserve(volume.size);
         // The copy is estimated, so the operator is told to free an eighth of it more.
         let missing = needed.saturating_sub(volume.free) + copy / 8;
-        DefragmentError::NoRoom { missing_mib: missing.div_ceil(1 << 20) }
+        Err(DefragmentError::NoRoom { missing_mib: missing.div_ceil(1 << 20) })
     }
 
     fn compact_families(&mut self) -> Result<bool, DefragmentError> {
@@ -195,7 +200,7 @@ impl<'a> Merge<'a> {
             })
             .unwrap_or_default();
         let is_held_by_read = !self.store().has_read_only_view() && !self.store().wait_for_older_snapshots();
-        let mut result = Ok(true);
+        let (mut is_in_use, mut lacks_room) = (false, false);
         for &family in &families[first..] {
             let leaves_dead_rows = self.store().has_read_only_view() || start.is_some();
             self.store().begin_full_compaction();
@@ -204,11 +209,14 @@ impl<'a> Merge<'a> {
                 Verdict::Run if is_held_by_read => self.store().forget_dead_rows(family),
                 Verdict::Run => self.store().record_full_compaction(family),
                 Verdict::Defer => return Ok(false),
-                Verdict::InUse => result = Err(DefragmentError::SnapshotInUse),
-                _ => result = result.and(Err(self.no_room())),
+                Verdict::InUse => is_in_use = true,
+                _ => lacks_room = true,
             }
         }
-        result
+        if is_in_use {
+            return Err(DefragmentError::SnapshotInUse);
+        }
+        if lacks_room { self.fail_for_room() } else { Ok(true) }
     }
 
     /// Compacts as much of a family as fits. Returns [`Verdict::Run`] if that was all.

@@ -142,10 +142,13 @@ impl DeadRowSchedule {
             self.wal_bytes_at_attempt = is_low.then_some(reading.applied_wal_bytes);
             return Some(Job::Merge(if is_low { Trigger::FullDisk } else { Trigger::DeadRows(scope) }));
         }
-        if is_scanning {
-            return None;
-        }
-        let changed = reading.scope_to_scan(self.v2_node_bytes_max - node_bytes);
+        if is_scanning { None } else { self.next_scan(now, reading).map(Job::Scan) }
+    }
+
+    /// The caller starts the scan that it returns.
+    pub(super) fn next_scan(&mut self, now: Instant, reading: &Reading) -> Option<SizeScope> {
+        let (is_low, node_bytes) = (reading.data.is_low(), reading.v2.node_bytes);
+        let changed = reading.scope_to_scan(self.v2_node_bytes_max.saturating_sub(node_bytes));
         let hourly = if is_low { SizeScope::Disk } else { SizeScope::Quota };
         let scope = changed.or((now - self.scanned_at >= reading.scan_interval()).then_some(hourly))?;
         self.scanned_at = now;
@@ -155,7 +158,7 @@ impl DeadRowSchedule {
         if let Some(attempt) = &mut self.attempt {
             attempt.was_followed_by_scan |= changed.is_some() || reading.v3.removed + reading.v3.grown > 0;
         }
-        Some(Job::Scan(scope))
+        Some(scope)
     }
 
     pub(super) fn record_end(&mut self, result: MergeResult) {

@@ -218,6 +218,12 @@ impl Policy {
         !matches!(self.running, Some(Job::Merge(Trigger::DeadRows(_)))) || reading.scope_to_merge().is_some()
     }
 
+    /// The scan that the running merge makes before it reports how much room it lacks. A merge can end a scan, or begin before
+    /// it, and rows that were not measured count as live.
+    pub fn scan_after_no_room(&mut self, now: Instant, reading: &Reading) -> Option<SizeScope> {
+        self.dead_rows.next_scan(now, reading)
+    }
+
     /// Decides about the next step of the running merge.
     pub fn admit_step(&mut self, now: Instant, reading: &Reading, step: Step) -> Verdict {
         let Some(Job::Merge(trigger)) = self.running else { unreachable!("only a merge has steps") };

@@ -107,6 +107,24 @@ fn request_ends_a_scan_and_is_repeated_if_it_was_deferred() {
 }
 
 #[test]
+fn merge_without_room_makes_the_scan_that_it_has_ended_and_is_repeated_once() {
+    let start = Instant::now();
+    let full = |dead, removed| Reading { data: steady_plan(10), ..reading(dead, removed, 999, 0) };
+    let (unmeasured, measured, merge) = (full(0, 100), full(70, 0), Some(Job::Merge(Trigger::FullDisk)));
+    let mut policy = Policy::new(start);
+    assert_eq!(policy.step(start, Event::Measured(&unmeasured)), merge);
+    assert_eq!(policy.scan_after_no_room(start, &unmeasured), Some(SizeScope::Disk));
+    policy.step(start, Event::MergeEnded(MergeResult::NoRoom));
+    // That scan may have covered removals which came too late for the merge.
+    let at =
+        |policy: &mut Policy, pauses| policy.step(start + RETRY_PAUSE * pauses, Event::Measured(&measured));
+    assert_eq!([at(&mut policy, 0), at(&mut policy, 1)], [None, merge]);
+    assert_eq!(policy.scan_after_no_room(start, &measured), None);
+    policy.step(start, Event::MergeEnded(MergeResult::NoRoom));
+    assert_eq!([at(&mut policy, 2), at(&mut policy, 9)], [None, None]);
+}
+
+#[test]
 fn merge_waits_for_the_removal_of_history_but_not_for_ever() {
     let (start, sweeping) = (Instant::now(), Reading { is_sweeping: true, ..reading(30, 0, 999, 9999) });
     let mut policy = Policy::new(start);

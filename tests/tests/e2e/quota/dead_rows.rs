@@ -132,12 +132,16 @@ fn bloated_directory_names_the_missing_space_and_shrinks_when_it_gets_that_needs
     disk.fill_except(FREE_MIB << 20)?;
     cluster.restart(0)?;
     compact(cluster.member(0))?;
+    let named_mib = |text: &str| text.split_once("free about ")?.1.split(' ').next()?.parse::<u64>().ok();
+    // This request comes before the member has scanned its rows.
+    let (path, body) = ("maintenance/defragment", serde_json::json!({}));
+    let refusal = json::call_v3_with_timeout(cluster.member(0).address(), path, &body, TIMEOUT);
+    ensure!(named_mib(&format!("{refusal:?}")).is_some_and(|mib| mib < 80), "{refusal:?}");
     cluster.member_mut(0).terminate()?;
     cluster.restart(0)?;
 
     let member = cluster.member(0);
-    let advice =
-        || member.log_since_start().split_once("free about ")?.1.split(' ').next()?.parse::<u64>().ok();
+    let advice = || named_mib(&member.log_since_start());
     let missing_mib = until(TIMEOUT, advice).context("the missing space is not named")?;
     let status = member.client()?.status()?;
     ensure!(
