@@ -105,6 +105,29 @@ fn compaction_hides_no_write_that_another_client_makes_after_the_check() -> anyh
 }
 
 #[test]
+fn first_copy_brings_back_no_key_that_is_deleted_before_a_compaction() -> anyhow::Result<()> {
+    let (source, mut target) = (Site::start("a=1 c=1 d=1")?, Site::start("b=other c=1")?);
+    compact_before(&mut target, COPYING, |client| client.delete("c"))?;
+    source.mirror_to(&target, "--keep-other-keys")?.expect_stop(&["another client has changed \"c\""])?;
+    ensure!(target.client.get("c")?.is_none());
+    mark_passed([source, target])
+}
+
+#[test]
+fn later_copy_brings_back_no_key_that_is_deleted_before_a_compaction() -> anyhow::Result<()> {
+    let (source, mut target) = (Site::start("b=1 c=1")?, Site::start("")?);
+    source.mirror_to(&target, "")?.wait_pairs("b=1 c=1")?;
+    // By its revisions, `c` is now as new as `a`, which was never mirrored.
+    source.client.delete("c")?;
+    source.put("a=2 c=2")?;
+    compact(&source.client)?;
+    compact_before(&mut target, COPYING, |client| client.delete("c"))?;
+    source.mirror_to(&target, "")?.expect_stop(&["another client has changed \"c\""])?;
+    ensure!(target.client.get("c")?.is_none());
+    mark_passed([source, target])
+}
+
+#[test]
 fn mirror_copies_and_verifies_across_a_compaction_of_the_source() -> anyhow::Result<()> {
     let (mut source, target) = (Site::start(&pairs(130, "1"))?, Site::start("")?);
     compact_before(&mut source, SECOND_PAGE, |client| client.delete("a129"))?;

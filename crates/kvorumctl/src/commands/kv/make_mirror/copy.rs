@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::change::{Change, Digest, TxnRoom};
 use super::history::HistoryError;
-use super::keys::KeyPair;
+use super::keys::{FoundKeys, KeyPair};
 use super::position::{MirrorPosition, MirrorState};
 use super::write::ModRevisions;
 use super::{COMPACTED_TEXT, Mirror, foreign_write_error, refusal_to_overwrite};
@@ -115,12 +115,12 @@ fn differ(here: Option<&KeyValue>, there: Option<&KeyValue>) -> bool {
 }
 
 /// Whether a copy may write a key that differs, if it was read after the destination's revision `checked` was compacted. The error is
-/// a key that another client has changed since then. The check has found all keys that the source had at its revision `mirrored`.
-fn may_write_unchecked(pair: &KeyPair, checked: i64, mirrored: i64) -> Result<bool, &Bytes> {
+/// a key that another client has changed since then. `was_found` tells whether the check has found it at the destination.
+fn may_write_unchecked(pair: &KeyPair, checked: i64, was_found: bool) -> Result<bool, &Bytes> {
     match pair {
         (None, Some(there)) if there.create_revision > checked => Ok(false),
         (_, Some(there)) if there.mod_revision > checked => Err(&there.key),
-        (Some(here), None) if here.create_revision <= mirrored => Err(&here.key),
+        (Some(here), None) if was_found => Err(&here.key),
         _ => Ok(true),
     }
 }
@@ -188,9 +188,11 @@ impl Mirror {
         let history = self.identify_source().await?.history;
         let (mut source, mut target) = (self.source_keys(0), self.target_keys(0));
         let mut state = MirrorState { revision: source.revision().await?, history, ..MirrorState::default() };
+        let mut found = FoundKeys::default();
         if position.state().is_some() {
             let mut survey = Survey { revision: state.revision, ..Survey::default() };
             while let Some(pair) = source.next_pair(&mut target).await? {
+                found.record(&pair);
                 if self.flags.keep_other_keys && pair.0.is_none() {
                     survey.has_other_keys = true;
                 } else {
@@ -204,16 +206,16 @@ impl Mirror {
             state.digest = has_first_copy(&saved).then_some(survey.digest);
             (source, target) = (self.source_keys(state.revision), self.target_keys(target.revision().await?));
         } else if !self.flags.overwrite && self.flags.position.is_none() {
-            let (checked, digest) = self.check_copy_only_adds(state.revision).await?;
-            (target, state.digest) = (self.target_keys(checked), Some(digest));
+            let existing = self.check_copy_only_adds(state.revision).await?;
+            (target, state.digest) = (self.target_keys(existing.revision), Some(existing.digest));
+            found = existing.found;
         }
-        let saved = position.state().filter(|saved| saved.is_complete && saved.digest.is_some());
-        let mirrored = saved.map_or(0, |saved| saved.revision);
         self.write_if_unchanged(&[], &ModRevisions::new(), position, state.clone()).await?;
 
         let is_first = state.digest.is_none();
         let (mut writer, mut digest) = (CopyWriter::new(self, Some(&mut *position)), Digest::default());
         while let Some((here, there)) = source.next_pair(&mut target).await? {
+            let was_found = here.is_some() && found.take_next();
             if let Some(here) = &here {
                 digest.add(here);
             } else if self.flags.keep_other_keys {
@@ -225,7 +227,7 @@ impl Mirror {
             }
             let pair = (here, there);
             if let Some(checked) = target.compacted_revision().filter(|_| !is_first)
-                && !may_write_unchecked(&pair, checked, mirrored).map_err(|key| foreign_write_error(key))?
+                && !may_write_unchecked(&pair, checked, was_found).map_err(|key| foreign_write_error(key))?
             {
                 continue;
             }
@@ -338,18 +340,18 @@ mod tests {
             mod_revision,
             ..Default::default()
         };
-        // The destination was checked at revision 5, and had the source's revision 10.
-        for (here, there, verdict) in [
-            (Some((11, 11)), None, Ok(true)),
-            (Some((10, 11)), Some((4, 5)), Ok(true)),
-            (None, Some((4, 5)), Ok(true)),
-            (None, Some((6, 6)), Ok(false)),
-            (None, Some((4, 6)), Err(&key)),
-            (Some((11, 11)), Some((6, 6)), Err(&key)),
-            (Some((10, 11)), None, Err(&key)),
+        // The destination was checked at revision 5.
+        for (here, there, was_found, verdict) in [
+            (Some((11, 11)), None, false, Ok(true)),
+            (Some((10, 11)), Some((4, 5)), true, Ok(true)),
+            (None, Some((4, 5)), false, Ok(true)),
+            (None, Some((6, 6)), false, Ok(false)),
+            (None, Some((4, 6)), false, Err(&key)),
+            (Some((11, 11)), Some((6, 6)), false, Err(&key)),
+            (Some((11, 11)), None, true, Err(&key)),
         ] {
             let pair = (here.map(pair), there.map(pair));
-            assert_eq!(may_write_unchecked(&pair, 5, 10), verdict, "{here:?} {there:?}");
+            assert_eq!(may_write_unchecked(&pair, 5, was_found), verdict, "{here:?} {there:?}");
         }
     }
 

@@ -13,6 +13,7 @@ use proto::mvccpb::KeyValue;
 use super::Mirror;
 use super::change::Digest;
 use super::copy::REVISION_BUMP_MIN;
+use super::keys::FoundKeys;
 use super::position::has_endpoint;
 use crate::commands::support::common::key_range;
 use crate::error::{CliError, CliResult};
@@ -44,13 +45,14 @@ impl KeyCount {
 }
 
 /// The keys that the destination has before a first copy.
-#[derive(Debug, Default)]
-struct ExistingKeys {
+#[derive(Default)]
+pub(super) struct ExistingKeys {
     /// The destination's revision at which they were read.
-    revision: i64,
+    pub(super) revision: i64,
     /// That of the keys which the source has too.
-    digest: Digest,
-    /// Whether there are such keys.
+    pub(super) digest: Digest,
+    pub(super) found: FoundKeys,
+    /// Whether the source has any of them.
     has_common: bool,
     /// Keys that the source does not have.
     surplus: KeyCount,
@@ -59,14 +61,13 @@ struct ExistingKeys {
 }
 
 impl Mirror {
-    /// Fails unless a copy of this revision of the source only adds keys. Returns the destination's revision that was checked, and
-    /// the digest of the keys that need no copy.
-    pub(super) async fn check_copy_only_adds(&self, revision: i64) -> Result<(i64, Digest), CliError> {
+    /// Fails unless a copy of this revision of the source only adds keys.
+    pub(super) async fn check_copy_only_adds(&self, revision: i64) -> Result<ExistingKeys, CliError> {
         self.refuse_copy_of_another_source(revision).await?;
         let existing = self.read_existing_keys(revision).await?;
         self.refuse_surplus(&existing)?;
         let Some(keys) = existing.different.describe() else {
-            return Ok((existing.revision, existing.digest));
+            return Ok(existing);
         };
         Err(self.first_copy_refusal(format!(
             "the destination has {keys} with another value or with a lease, and the mirror cannot tell which side is newer"
@@ -99,10 +100,13 @@ impl Mirror {
             failure
         })?;
         let mut existing = ExistingKeys { revision, ..ExistingKeys::default() };
-        while target.has_next().await? {
-            match source.next_pair(&mut target).await? {
-                Some((None, Some(there))) => existing.surplus.add(&there.key),
-                Some((Some(here), Some(there))) => {
+        while target.has_next().await?
+            && let Some(pair) = source.next_pair(&mut target).await?
+        {
+            existing.found.record(&pair);
+            match pair {
+                (None, Some(there)) => existing.surplus.add(&there.key),
+                (Some(here), Some(there)) => {
                     existing.digest.add(&there);
                     existing.has_common = true;
                     if here.value != there.value || there.lease != 0 {

@@ -28,6 +28,23 @@ pub(super) struct KeyReader<'a> {
 /// A key as the source and the destination have it. At least one of them does.
 pub(super) type KeyPair = (Option<KeyValue>, Option<KeyValue>);
 
+/// For each key of the source in order, whether a check has found it at the destination. After a compaction of the destination,
+/// only this tells a key that another client has deleted from one that was never copied. The check and the copy read the same
+/// revision of the source, so the place of a key identifies it.
+#[derive(Default)]
+pub(super) struct FoundKeys(VecDeque<bool>);
+
+impl FoundKeys {
+    pub(super) fn record(&mut self, (here, there): &KeyPair) {
+        self.0.extend(here.is_some().then_some(there.is_some()));
+    }
+
+    /// For the next key of the source. A check may end with the last key of the destination.
+    pub(super) fn take_next(&mut self) -> bool {
+        self.0.pop_front().unwrap_or(false)
+    }
+}
+
 impl Mirror {
     /// Revision 0 is the current one.
     pub(super) fn source_keys(&self, revision: i64) -> KeyReader<'_> {
