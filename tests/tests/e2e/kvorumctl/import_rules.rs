@@ -113,10 +113,10 @@ fn import_fails_only_for_a_lease_or_ttl_that_the_source_lacks() -> anyhow::Resul
             plain() { ctl put $1 $2; }; leased() { ctl put --lease $lease $1 $2; }; remove() { ctl del $1; }
             check() {
               plain /config good; leased /lock one; ctl export keys.jsonl
-              leased /lock two; leased /extra 1; ctl import keys.jsonl
+              leased /lock two; leased /extra 1; ctl import --dry-run keys.jsonl; ctl import keys.jsonl
               refused /extra ctl import --delete keys.jsonl; remove /extra
               for value in bad good; do leased /config $value; refused /config ctl import keys.jsonl; done
-              ctl import --dry-run keys.jsonl | grep 'config.*had none in the source'
+              refused 'still differ' ctl import --dry-run keys.jsonl > report; grep 'config.*had none in the source' report
               remove /config; ctl import --delete keys.jsonl
             }
             check

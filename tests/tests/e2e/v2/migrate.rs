@@ -193,9 +193,18 @@ fn second_run_is_verified_only_if_the_copy_equals_the_source() -> anyhow::Result
     v2.request("PUT", "/empty/a", &[("value", "1")])?;
     v2.request("DELETE", "/app/_dir?recursive=true", &[])?;
     v3.put("/v2/apples", "of a v3 client")?;
+    migrate(&["--dry-run"], 1, "exists: /v2/app/_state")?;
+    migrate(&["--overwrite", "--dry-run"], 1, "the copy would have 2 keys that the source lacks")?;
+    migrate(
+        &["--overwrite", "--keep-other-keys", "--dry-run"],
+        0,
+        "2 keys that the source lacks would stay",
+    )?;
     migrate(&[], 1, "exists: /v2/app/_state")?;
     migrate(&["--overwrite"], 1, "extra: /v2/app/_dir/_gone\nextra: /v2/apples\nhint: if v3 clients write")?;
-    migrate(&["--keep-other-keys"], 0, "read back 3 keys")?;
+    let success =
+        "kept 2 keys that the source lacks\nread back 3 keys: the copy has every node of the source\n";
+    migrate(&["--keep-other-keys"], 0, success)?;
     migrate(&["--delete", "--dry-run"], 0, "delete /v2/app/_dir/_gone\n")?;
     ensure!(v3.get("/v2/app/_dir/_gone")?.is_some() && v3.get("/v2/app/_state")?.as_deref() == Some("2"));
     migrate(&["--delete", "--path=/app"], 0, "deleted 1 keys that the source lacks\nverified 1 keys")?;

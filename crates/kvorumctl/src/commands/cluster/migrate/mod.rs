@@ -120,13 +120,18 @@ impl MigrateArgs {
             V3Destination { client: &target, timeout: session.timeout(), scope, read_at, written };
         let diff = destination.diff_with_existing(&entries).await?;
         let mut report = MigrationReport::new(&tree, &self.prefix, &diff, self.delete);
+        report.keeps_extra = self.keep_other_keys;
         drop(tree);
         self.check_source_stays_unchanged(session, &diff).await?;
         if self.dry_run {
-            return self.print_dry_run(&diff, report, session);
+            report.dry_run = true;
+            self.print_dry_run(&diff, &report, session)?;
         }
         if !diff.conflicting.is_empty() && !self.overwrite {
             return Err(Self::conflict_error(&diff));
+        }
+        if self.dry_run {
+            return self.check_copy(&report, diff.extra.iter().map(|(key, _)| key));
         }
         report.revision = destination.write_keys(&diff, self.delete).await.map_err(|mut failure| {
             failure.details.push(interrupted_message(written));
@@ -140,17 +145,30 @@ impl MigrateArgs {
         report.source_changed =
             report.index_after != report.index && !self.source_still_has(&reader, &entries).await?;
         session.show(&report)?;
-        if !extra.is_empty() && !self.keep_other_keys {
-            let mut details = list_keys("extra", extra.iter());
+        self.check_copy(&report, extra.iter())
+    }
+
+    /// Fails if the copy differs from the source, or would, in a way that the user has not accepted.
+    fn check_copy<'a>(
+        &self,
+        report: &MigrationReport,
+        extra: impl ExactSizeIterator<Item = &'a Bytes>,
+    ) -> CliResult {
+        if report.extra > 0 && !self.keep_other_keys {
+            let mut details = list_keys("extra", extra);
             details.push(
                 "hint: if v3 clients write below the prefix, add --keep-other-keys. Otherwise these keys are left from an earlier run, \
                  and --delete removes them. --dry-run lists all"
                     .to_owned(),
             );
-            let error = CliError::general(format!(
-                "the nodes were copied, but the copy has {} keys that the source lacks",
-                extra.len()
-            ));
+            let count = report.extra;
+            let error = if self.dry_run {
+                CliError::general(format!("the copy would have {count} keys that the source lacks"))
+            } else {
+                CliError::general(format!(
+                    "the nodes were copied, but the copy has {count} keys that the source lacks"
+                ))
+            };
             return Err(CliError { details, ..error });
         }
         if !report.non_utf8.is_empty() {
@@ -189,7 +207,7 @@ impl MigrateArgs {
         Ok(now.len() == copied.len() && now.iter().zip(copied).all(|(now, old)| is_unchanged(now, old)))
     }
 
-    fn print_dry_run(&self, diff: &KeyDiff<'_>, mut report: MigrationReport, session: &Session) -> CliResult {
+    fn print_dry_run(&self, diff: &KeyDiff<'_>, report: &MigrationReport, session: &Session) -> CliResult {
         let missing = diff.missing.iter().map(|entry| ("create", &entry.key));
         let conflicting = diff
             .conflicting
@@ -199,8 +217,7 @@ impl MigrateArgs {
         for (word, key) in missing.chain(conflicting).chain(extra) {
             print_line(&format!("{word} {}", line_text(key)))?;
         }
-        report.dry_run = true;
-        session.show(&report)
+        session.show(report)
     }
 
     fn conflict_error(diff: &KeyDiff<'_>) -> CliError {

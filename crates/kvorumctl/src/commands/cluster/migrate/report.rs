@@ -9,6 +9,7 @@ use crate::output::{Fields, Output, Printable, line_text};
 
 /// The report.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct MigrationReport {
     pub(crate) dry_run: bool,
     pub(crate) files: usize,
@@ -28,6 +29,8 @@ pub(crate) struct MigrationReport {
     pub(crate) compared: usize,
     /// The keys that stay in the copy, although the source lacks them.
     pub(crate) extra: usize,
+    /// Whether the user wants those to stay.
+    pub(crate) keeps_extra: bool,
     /// The keys that have expired at the destination during the copy.
     pub(crate) expired: Vec<Bytes>,
     pub(crate) includes_hidden: bool,
@@ -56,6 +59,7 @@ impl MigrationReport {
             deleted,
             compared: 0,
             extra: diff.extra.len() - deleted,
+            keeps_extra: false,
             expired: Vec::new(),
             includes_hidden: tree.includes_hidden,
             source_changed: false,
@@ -65,12 +69,12 @@ impl MigrationReport {
 
     /// The number of keys, if the copy is known to equal the source.
     fn verified(&self) -> Option<usize> {
-        let is_equal = self.includes_hidden
-            && !self.source_changed
-            && self.extra == 0
-            && self.expired.is_empty()
-            && self.non_utf8.is_empty();
-        (is_equal && !self.dry_run).then_some(self.compared)
+        (self.has_all_nodes() && self.extra == 0 && !self.dry_run).then_some(self.compared)
+    }
+
+    /// Whether each node of the source is known to be in the copy, with its value.
+    fn has_all_nodes(&self) -> bool {
+        self.includes_hidden && !self.source_changed && self.expired.is_empty() && self.non_utf8.is_empty()
     }
 }
 
@@ -93,8 +97,13 @@ impl Printable for MigrationReport {
                 "created {created} keys below {prefix}, overwrote {overwritten}, {same} were already the same"
             ));
             lines.extend((deleted > 0).then(|| format!("deleted {deleted} keys that the source lacks")));
+            let has_kept = self.keeps_extra && extra > 0;
+            lines.extend(has_kept.then(|| format!("kept {extra} keys that the source lacks")));
             lines.push(match self.verified() {
                 Some(count) => format!("verified {count} keys"),
+                None if has_kept && self.has_all_nodes() => {
+                    format!("read back {} keys: the copy has every node of the source", self.compared)
+                }
                 None => {
                     format!("read back {} keys, but the copy is not known to equal the source", self.compared)
                 }

@@ -132,7 +132,7 @@ impl Reporter {
         self.report.borrow().summary()
     }
 
-    /// Prints the report. Fails if keys still differ for a reason that the user has to remove.
+    /// Prints the report. Fails if keys still differ for a reason that the user has to remove, also after a dry run.
     pub(super) fn finish(&self) -> CliResult {
         let report = self.report.borrow();
         self.output.show(&*report)?;
@@ -153,12 +153,8 @@ impl Reporter {
             ),
         ];
         let mut texts = failures.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text.to_owned());
-        match texts.next() {
-            Some(first) if !report.dry_run => {
-                Err(CliError { details: texts.collect(), ..CliError::general(first) })
-            }
-            _ => Ok(()),
-        }
+        let Some(first) = texts.next() else { return Ok(()) };
+        Err(CliError { details: texts.collect(), ..CliError::general(first) })
     }
 }
 
