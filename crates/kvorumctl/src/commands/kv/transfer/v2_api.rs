@@ -19,7 +19,7 @@ use crate::go;
 use crate::session::Session;
 
 const STATUS_UNAUTHORIZED: u16 = 401;
-/// The error code for a body that was not accepted.
+/// The error code for a form that is malformed or too large. Ours are never malformed.
 const INVALID_FORM: u16 = 210;
 /// A node that does not exist. The answer to a read of it is small, and tells the index.
 const PROBE_NAME: &str = "_kvorumctl-probe";
@@ -273,10 +273,7 @@ impl V2Reply {
     pub(super) fn exceeds_limit(&self, name: &str) -> bool {
         match self.error_code() {
             Some(code::INVALID_FIELD) => exceeds_path_limits(name),
-            Some(INVALID_FORM) => {
-                self.body["cause"].as_str().is_some_and(|cause| cause.contains("too large"))
-            }
-            _ => false,
+            code => code == Some(INVALID_FORM),
         }
     }
 
