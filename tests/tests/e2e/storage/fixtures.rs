@@ -21,7 +21,7 @@ use crate::support::{file_checksums, prepare_single_member, try_start_member};
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
 /// Those with all kinds of data, and with directories of every origin.
-const FULL_FIXTURES: [&str; 10] = [
+const FULL_FIXTURES: [&str; 11] = [
     "format-2-ac9e4cb",
     "format-3",
     "format-3-d0a6047",
@@ -32,9 +32,10 @@ const FULL_FIXTURES: [&str; 10] = [
     "format-7",
     "format-7-334a548",
     "format-8",
+    "format-9",
 ];
 /// Those that also have encrypted backups and a cluster of three.
-const CLUSTER_FIXTURES: [&str; 8] = [
+const CLUSTER_FIXTURES: [&str; 9] = [
     "format-3-d0a6047",
     "format-4",
     "format-5",
@@ -43,17 +44,27 @@ const CLUSTER_FIXTURES: [&str; 8] = [
     "format-7",
     "format-7-334a548",
     "format-8",
+    "format-9",
 ];
 /// Those that also have the files `member/peers` and `member/fenced`.
-const FENCING_FIXTURES: [&str; 7] =
-    ["format-4", "format-5", "format-6", "format-6-40c203f", "format-7", "format-7-334a548", "format-8"];
+const FENCING_FIXTURES: [&str; 8] = [
+    "format-4",
+    "format-5",
+    "format-6",
+    "format-6-40c203f",
+    "format-7",
+    "format-7-334a548",
+    "format-8",
+    "format-9",
+];
 /// Those that also have the files and rows of a recovery from a lost quorum.
-const RECOVERY_FIXTURES: [&str; 6] =
-    ["format-5", "format-6", "format-6-40c203f", "format-7", "format-7-334a548", "format-8"];
+const RECOVERY_FIXTURES: [&str; 7] =
+    ["format-5", "format-6", "format-6-40c203f", "format-7", "format-7-334a548", "format-8", "format-9"];
 /// Those that also have a cluster with sites.
-const SITE_FIXTURES: [&str; 5] = ["format-6", "format-6-40c203f", "format-7", "format-7-334a548", "format-8"];
+const SITE_FIXTURES: [&str; 6] =
+    ["format-6", "format-6-40c203f", "format-7", "format-7-334a548", "format-8", "format-9"];
 /// Those that also have histories whose revision is from the clock, and a logout.
-const CLOCK_FIXTURES: [&str; 1] = ["format-8"];
+const CLOCK_FIXTURES: [&str; 2] = ["format-8", "format-9"];
 /// The clock had this value before the first of them was written.
 const CLOCK_FIXTURES_SINCE: u64 = 6_300_000_000_000;
 /// Where the conversions have ended.
@@ -484,6 +495,23 @@ fn logout_in_the_log_of_every_format_is_replayed() -> anyhow::Result<()> {
 }
 
 #[test]
+fn v2_writes_in_a_log_are_checked_by_their_authors() -> anyhow::Result<()> {
+    let mut cluster = prepare_fixture("format-9")?;
+    cluster.member_mut(0).setup.flags = vec!["--data-dir=authored".to_owned()];
+    cluster.spawn_member(0)?;
+    let login = [("Authorization".to_owned(), format!("Basic {}", ::tests::json::base64("root:secret")))];
+    let request = ::tests::http1::encode_request("GET", "/v2/keys/", &login, None);
+    let send = || ::tests::http1::send_on_new_connection(cluster.member(0).address(), &request, TIMEOUT).ok();
+    let reply = until(TIMEOUT, || send().filter(|reply| reply.status == 200)).context("it does not serve")?;
+    let listing = reply.body_text();
+    ensure!(
+        listing.contains(r#""/app","value":"file""#) && listing.contains(r#""/last","value":"write""#),
+        "{listing}"
+    );
+    cluster.mark_passed()
+}
+
+#[test]
 fn jumped_directories_of_every_format_keep_their_revision_and_their_ended_leases() -> anyhow::Result<()> {
     for fixture in CLOCK_FIXTURES {
         let mut cluster = prepare_fixture(fixture)?;
@@ -626,7 +654,7 @@ fn snapshot_of_a_newer_format_is_refused() -> anyhow::Result<()> {
 
 #[test]
 fn entry_that_was_partly_spilled_is_applied_whole() -> anyhow::Result<()> {
-    ["format-7", "format-7-334a548", "format-8"].into_iter().try_for_each(check_spilled_entry)
+    ["format-7", "format-7-334a548", "format-8", "format-9"].into_iter().try_for_each(check_spilled_entry)
 }
 
 fn check_spilled_entry(fixture: &str) -> anyhow::Result<()> {
