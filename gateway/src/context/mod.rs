@@ -113,7 +113,11 @@ impl GatewayState {
         credentials: &'a OnceLock<Caller>,
         read: impl FnOnce() -> Caller,
     ) -> &'a Caller {
-        if self.member.auth_enabled() || self.member.requires_v2_root() {
+        // A member with the bridge may learn of v2's users only during the call.
+        if self.member.auth_enabled()
+            || self.member.requires_v2_root()
+            || self.member.v2_bridge_prefix().is_some()
+        {
             credentials.get_or_init(read)
         } else {
             Caller::PUBLIC

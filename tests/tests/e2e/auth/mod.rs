@@ -6,6 +6,7 @@ mod generator;
 mod hashed_password;
 mod initial_root_password;
 mod jwt;
+mod lagging_member;
 mod members;
 mod model;
 mod model_v2;
