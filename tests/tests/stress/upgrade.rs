@@ -15,11 +15,12 @@ use types::LEVEL;
 
 use crate::torture::storage::load::BackgroundLoad;
 
-/// Version 0.9.0.
-pub(crate) const LAST_RELEASE: &str = "4c5d0c03";
+/// Version 0.10.0.
+pub(crate) const LAST_RELEASE: &str = "ad2cb37d";
 /// The level and the format of that version.
-pub(crate) const HELD: &str = "--max-level=7";
-const OLD_FORMAT: &str = "kvorum 7\n";
+pub(crate) const LAST_LEVEL: u32 = 8;
+pub(crate) const HELD: &str = "--max-level=8";
+const OLD_FORMAT: &str = "kvorum 8\n";
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// Checked operations between two steps.
 const OPERATIONS: u64 = 2_000;
@@ -34,13 +35,20 @@ fn read_format(cluster: &Cluster, number: usize) -> std::io::Result<String> {
     fs::read_to_string(cluster.member(number).data_dir().join("member/format"))
 }
 
+fn wait_for_format(cluster: &Cluster, wanted: &str) -> anyhow::Result<()> {
+    let has_it = |number| read_format(cluster, number).is_ok_and(|format| format == wanted);
+    until(TIMEOUT, || (0..cluster.len()).all(has_it).then_some(())).context("the level is not raised")
+}
+
 #[test]
 #[ignore = "make test-full PART=upgrades: builds a release"]
 fn whole_upgrade_at_a_held_level_is_killed_and_rolled_back() -> anyhow::Result<()> {
     let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
-    for all in [&[0, 1, 2][..], &[0]] {
+    for (all, with_tls) in [(&[0, 1, 2][..], false), (&[0, 1, 2], true), (&[0], false)] {
         let flags = ["--bcrypt-cost=4", "--corrupt-check-time=1s"];
-        let mut cluster = Cluster::start(&ClusterConfig::new(&old, all.len()).on_disk().with_flags(&flags))?;
+        let settings = ClusterConfig::new(&old, all.len()).on_disk().with_flags(&flags);
+        let mut cluster = Cluster::start(&if with_tls { settings.with_tls() } else { settings })?;
+        wait_for_format(&cluster, OLD_FORMAT)?;
         let load = BackgroundLoad::start(&cluster, 1, false)?;
         for number in all.iter().copied() {
             load.wait_more_operations(OPERATIONS)?;
@@ -74,7 +82,17 @@ fn whole_upgrade_at_a_held_level_is_killed_and_rolled_back() -> anyhow::Result<(
 
 #[test]
 #[ignore = "make test-full PART=upgrades: builds a release"]
-fn rolling_upgrade_from_0_9_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
+fn rolling_upgrade_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
+    check_rolling_upgrade(|settings| settings)
+}
+
+#[test]
+#[ignore = "make test-full PART=upgrades: builds a release"]
+fn rolling_upgrade_with_tls_and_a_rollback_loses_nothing() -> anyhow::Result<()> {
+    check_rolling_upgrade(ClusterConfig::with_tls)
+}
+
+fn check_rolling_upgrade(configure: fn(ClusterConfig) -> ClusterConfig) -> anyhow::Result<()> {
     let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
     let backups = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", backups.path().join("archive").display());
@@ -83,11 +101,7 @@ fn rolling_upgrade_from_0_9_with_a_rollback_loses_nothing() -> anyhow::Result<()
         "--corrupt-check-time=1s",
         &archive,
     ]);
-    let mut cluster = Cluster::start(&settings)?;
-    let wait_for_format = |cluster: &Cluster, wanted: &str| {
-        let has_it = |number| read_format(cluster, number).is_ok_and(|format| format == wanted);
-        until(TIMEOUT, || (0..3).all(has_it).then_some(())).context("the level is not raised")
-    };
+    let mut cluster = Cluster::start(&configure(settings))?;
     // Restores what the members have archived, whichever versions they run. It must reach a write from before.
     let ensure_restorable = |cluster: &Cluster| {
         let output = cluster.etcdctl(&[1], &["--user=root:secret", "put", "marker", "x", "-w", "json"])?;
@@ -98,8 +112,7 @@ fn rolling_upgrade_from_0_9_with_a_rollback_loses_nothing() -> anyhow::Result<()
         until(TIMEOUT, || restore().ok()).map_or_else(restore, Ok)
     };
     wait_for_format(&cluster, OLD_FORMAT)?;
-    // The old version can answer from an old state after its start, so nobody reads at single members.
-    let load = BackgroundLoad::start(&cluster, 1, false)?;
+    let load = BackgroundLoad::start(&cluster, 1, true)?;
     for (number, program) in [(0, &new), (1, &new), (0, &old), (0, &new), (2, &new)] {
         load.wait_more_operations(OPERATIONS)?;
         ensure!(read_format(&cluster, 1)? == OLD_FORMAT, "the level was raised while an old member ran");
@@ -144,7 +157,7 @@ fn write_both_apis(member: &Member, saved: Option<&str>) -> anyhow::Result<[u64;
 
 #[test]
 #[ignore = "make test-full PART=upgrades: builds a release"]
-fn last_release_restores_a_jumped_snapshot_and_opens_only_a_restore_at_a_held_level() -> anyhow::Result<()> {
+fn last_release_restores_a_jumped_snapshot_and_opens_a_restore_until_its_level_rises() -> anyhow::Result<()> {
     let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
     let mut cluster = Cluster::start(&ClusterConfig::new(&new, 1))?;
     write_both_apis(cluster.member(0), None)?;
@@ -160,6 +173,9 @@ fn last_release_restores_a_jumped_snapshot_and_opens_only_a_restore_at_a_held_le
     };
     let since = revision_clock::now();
     restore(&mut cluster, &new, &[])?;
+    cluster.restart(0)?;
+    wait_for_format(&cluster, &format!("kvorum {LEVEL}\n"))?;
+    cluster.member_mut(0).terminate()?;
     ensure_refused_by(&mut cluster, 0, &old)?;
     cluster.member_mut(0).set_program(&new);
     cluster.restart(0)?;

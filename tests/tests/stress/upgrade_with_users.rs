@@ -1,4 +1,4 @@
-//! Rolling upgrades from the last release, and rollbacks, of clusters with users. The commands are those of the manual.
+//! Rolling upgrades from the last release, and rollbacks, of clusters with users.
 //!
 //! A v2 client without a password, which behaves like Flannel, must never be refused meanwhile.
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl_path;
 use ::tests::v2::{V2Client, V2Response};
-use ::tests::{Cluster, ServerBinary, repository_root, until};
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 
 use crate::upgrade::{HELD, LAST_RELEASE, build_release};
@@ -28,30 +28,19 @@ const WARNING: &str = "warning: clients can be locked out";
 
 const V3_USERS: &str =
     "kvorumctl user add root:secret; kvorumctl user grant-role root root; kvorumctl auth enable";
-const V2_USERS: &str = "export ETCDCTL_API=2; kvorumctl user add root:secret; kvorumctl auth enable
-    kvorumctl -u root role revoke guest --path '/*' --readwrite
-    kvorumctl -u root role grant guest --path '/coreos.com/network*' --readwrite";
+const V2_USERS: &str = "export ETCDCTL_API=2; kvorumctl -u root:secret user add root:secret; kvorumctl -u root:secret auth enable
+    kvorumctl -u root:secret role grant guest --path '/coreos.com/network*' --readwrite";
 
-/// The first shell block of a page that contains `text`.
-fn documented_commands(page: &str, text: &str) -> anyhow::Result<String> {
-    let content = fs::read_to_string(repository_root().join(page))?;
-    let mut blocks = content.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    blocks
-        .find(|block| block.contains(text))
-        .map(str::to_owned)
-        .with_context(|| format!("{page} lacks {text}"))
+/// The command that opens a prefix of v3's keys to v2 clients without a password.
+fn open_prefix(prefix: &str) -> String {
+    format!("kvorumctl --user root:secret user setup --anonymous --prefix={prefix}")
 }
 
-/// Runs commands that would ask for root's password.
 fn shell(cluster: &Cluster, commands: &str) -> anyhow::Result<()> {
     let program = kvorumctl_path()?;
     let dirs = program.parent().map(ToOwned::to_owned).into_iter().chain(["/usr/bin".into(), "/bin".into()]);
-    let commands = commands
-        .replace("--user root ", "--user root:secret ")
-        .replace("-u root ", "-u root:secret ")
-        .replace("user add root\n", "user add root:secret\n");
     let output = Command::new("bash")
-        .args(["-ec", &commands])
+        .args(["-ec", commands])
         .env_clear()
         .env("PATH", env::join_paths(dirs)?)
         .env("ETCDCTL_ENDPOINTS", cluster.member(0).setup.client_url())
@@ -162,12 +151,6 @@ fn check_config(cluster: &mut Cluster) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-fn expect_warning(cluster: &mut Cluster, end: &str) -> anyhow::Result<()> {
-    let report = check_config(cluster)?;
-    ensure!(report.lines().any(|line| line.starts_with(WARNING) && line.contains(end)), "{end}: {report}");
-    Ok(())
-}
-
 fn expect_no_warning(cluster: &mut Cluster) -> anyhow::Result<()> {
     let report = check_config(cluster)?;
     ensure!(!report.contains(WARNING), "{report}");
@@ -191,90 +174,68 @@ fn start(program: &ServerBinary, flags: &[&str]) -> anyhow::Result<Cluster> {
     )
 }
 
-#[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
-fn upgrade_with_v3_users_closes_v2_except_for_the_opened_prefix() -> anyhow::Result<()> {
-    let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
-    for (flags, prefix) in [(&[][..], NETWORK), (&[BRIDGE][..], "/bridged/coreos.com/network")] {
-        let mut cluster = start(&old, flags)?;
-        shell(&cluster, V3_USERS)?;
-        with_flannel(&mut cluster, |cluster, flannel| {
-            expect_warning(cluster, "v2-anonymous: none")?;
-            shell(
-                cluster,
-                &documented_commands("docs/CHANGELOG.md", "v2-anonymous")?.replace(NETWORK, prefix),
-            )?;
-            let opened = format!("v2-anonymous: readwrite on the prefix {prefix:?}");
-            expect_warning(cluster, &opened)?;
-            flannel.roll(cluster, &new)?;
-            ensure!(is_v2_open(cluster)? == [false; 3]);
-            expect_no_warning(cluster)?;
-            flannel.roll(cluster, &old)?;
-            ensure!(is_v2_open(cluster)? == [true; 3]);
-            expect_warning(cluster, &opened)
-        })?;
-        cluster.mark_passed()?;
-    }
-    Ok(())
-}
-
-#[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
-fn upgrade_with_v2_users_closes_the_bridged_keys_that_the_guest_lacks() -> anyhow::Result<()> {
-    let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
-    let mut cluster = start(&old, &[BRIDGE])?;
-    shell(&cluster, V2_USERS)?;
-    let writable = |cluster: &Cluster| {
-        let client = cluster.member(1).client()?;
-        anyhow::Ok(["/own", "/bridged/app/key", "/bridged/other"].map(|key| client.put(key, "1").is_ok()))
-    };
+/// Upgrades the cluster and rolls it back. With both programs, v2 is closed outside of Flannel's prefix, and `check` passes.
+fn ensure_same_access(
+    mut cluster: Cluster,
+    check: impl Fn(&Cluster) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let programs = [ServerBinary::kvorum()?, build_release(LAST_RELEASE)?];
     with_flannel(&mut cluster, |cluster, flannel| {
-        expect_warning(cluster, r#"On the keys below "/bridged/""#)?;
-        shell(cluster, &documented_commands("docs/CHANGELOG.md", "role grant guest")?)?;
-        expect_warning(cluster, r#"write on "/app/*""#)?;
-        flannel.roll(cluster, &new)?;
-        ensure!(writable(cluster)? == [true, true, false] && is_v2_open(cluster)? == [false; 3]);
-        expect_no_warning(cluster)?;
-        flannel.roll(cluster, &old)?;
-        ensure!(writable(cluster)? == [true; 3] && is_v2_open(cluster)? == [false; 3]);
-        shell(cluster, "ETCDCTL_API=2 kvorumctl -u root role grant guest --path '/*' --readwrite")?;
-        expect_no_warning(cluster)
-    })?;
-    cluster.mark_passed()
-}
-
-#[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
-fn upgrade_with_users_in_both_apis_changes_no_access() -> anyhow::Result<()> {
-    let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
-    let mut cluster = start(&old, &[])?;
-    shell(&cluster, &format!("{V3_USERS}; {V2_USERS}"))?;
-    with_flannel(&mut cluster, |cluster, flannel| {
-        for program in [&new, &old] {
+        for program in &programs {
             expect_no_warning(cluster)?;
             flannel.roll(cluster, program)?;
             ensure!(is_v2_open(cluster)? == [false; 3]);
-            shell(cluster, "kvorumctl --user root put key 1; ETCDCTL_API=2 kvorumctl -u root set /key 1")?;
+            shell(cluster, "ETCDCTL_API=2 kvorumctl -u root:secret set /key 1")?;
+            check(cluster)?;
         }
         Ok(())
     })?;
     cluster.mark_passed()
 }
 
+fn write_as_v3_root(cluster: &Cluster) -> anyhow::Result<()> {
+    shell(cluster, "kvorumctl --user root:secret put key 1")
+}
+
+#[test]
+#[ignore = "make test-full PART=upgrades: builds a release"]
+fn upgrade_with_v3_users_changes_no_access() -> anyhow::Result<()> {
+    for (flags, prefix) in [(&[][..], NETWORK), (&[BRIDGE][..], "/bridged/coreos.com/network")] {
+        let cluster = start(&build_release(LAST_RELEASE)?, flags)?;
+        shell(&cluster, &format!("{V3_USERS}; {}", open_prefix(prefix)))?;
+        ensure_same_access(cluster, write_as_v3_root)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-full PART=upgrades: builds a release"]
+fn upgrade_with_v2_users_changes_no_access_to_the_bridged_keys() -> anyhow::Result<()> {
+    let cluster = start(&build_release(LAST_RELEASE)?, &[BRIDGE])?;
+    shell(&cluster, V2_USERS)?;
+    ensure_same_access(cluster, |cluster| {
+        let client = cluster.member(1).client()?;
+        let keys = ["/own", "/bridged/coreos.com/network/key", "/bridged/other"];
+        ensure!(keys.map(|key| client.put(key, "1").is_ok()) == [true, true, false]);
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "make test-full PART=upgrades: builds a release"]
+fn upgrade_with_users_in_both_apis_changes_no_access() -> anyhow::Result<()> {
+    let cluster = start(&build_release(LAST_RELEASE)?, &[])?;
+    shell(&cluster, &format!("{V3_USERS}; {V2_USERS}"))?;
+    ensure_same_access(cluster, write_as_v3_root)
+}
+
 #[test]
 #[ignore = "make test-full PART=upgrades: builds a release"]
 fn new_cluster_with_a_root_password_file_rolls_back_and_keeps_v2_closed() -> anyhow::Result<()> {
-    let (old, file) = (build_release(LAST_RELEASE)?, tempfile::NamedTempFile::new()?);
+    let file = tempfile::NamedTempFile::new()?;
     fs::write(&file, "secret\n")?;
     let flag = format!("--initial-root-password-file={}", file.path().display());
-    let mut cluster = start(&ServerBinary::kvorum()?, &[&flag])?;
-    shell(&cluster, &documented_commands("docs/CHANGELOG.md", "v2-anonymous")?)?;
-    with_flannel(&mut cluster, |cluster, flannel| {
-        expect_no_warning(cluster)?;
-        shell(cluster, &documented_commands("docs/operations/upgrade.md", "role add guest")?)?;
-        flannel.roll(cluster, &old)?;
-        ensure!(is_v2_open(cluster)? == [false; 3]);
-        shell(cluster, "kvorumctl --user root put key 1; ETCDCTL_API=2 kvorumctl -u root set /key 1")
-    })?;
-    cluster.mark_passed()
+    let cluster = start(&ServerBinary::kvorum()?, &[&flag])?;
+    shell(&cluster, &open_prefix(NETWORK))?;
+    ensure_same_access(cluster, write_as_v3_root)
 }

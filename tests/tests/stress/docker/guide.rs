@@ -129,11 +129,11 @@ fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
     let failure = operator.shell("docker/rolling-restart").err().context("a wrong option is accepted")?;
     ensure!(failure.to_string().contains("infra0 does not serve"), "{failure}");
     operator.run("Change an option", &[1])?;
-    for (block, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.9.0"), (1, env!("CARGO_PKG_VERSION"))] {
+    for (block, level) in [(1, types::LEVEL), (2, crate::upgrade::LAST_LEVEL), (1, types::LEVEL)] {
         operator.run(UPGRADE, &[block])?;
-        let versions =
-            operator.shell("curl -s 127.0.0.1:{2379,22379,32379}/metrics | grep ^kvorum_version")?;
-        ensure!(versions.matches(version).count() == MEMBERS.len(), "{versions}");
+        let levels =
+            operator.shell("curl -s 127.0.0.1:{2379,22379,32379}/metrics | grep ^kvorum_supported_level")?;
+        ensure!(levels.matches(&format!(" {level}")).count() == MEMBERS.len(), "{levels}");
         operator.expect_value("first")?;
     }
     operator.shell("sed -i '/ETCD_MAX_LEVEL/d; /ETCD_LENIENT/d' .env; docker/rolling-restart").map(drop)
@@ -286,7 +286,7 @@ fn every_command_of_the_compose_guide_works_needs_root() -> anyhow::Result<()> {
         steps,
         definitions: Vec::new(),
     };
-    let copy = r#"git ls-files -z | xargs -0 cp --parents -t "$0"; install -D "$(.ci/released 4c5d0c03)" "$0/target/kvorum""#;
+    let copy = r#"git ls-files -z | xargs -0 cp --parents -t "$0"; install -D "$(.ci/released ad2cb37d)" "$0/target/kvorum""#;
     run_command(operator.engine.shell(&repository_root(), copy).arg(operator.dir.path()))?;
     operator.shell(&format!("echo {image_setting} >> .env"))?;
     operator.engine.build_base_images(&ServerBinary::kvorum()?.path)?;

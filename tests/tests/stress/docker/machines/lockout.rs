@@ -7,8 +7,10 @@ use super::clients::repeat_during;
 use super::network::{Network, WORKSTATION};
 use super::one_machine::{ONE_MACHINE_PAGE, start_with_override};
 use super::operator::{Operator, PASSWORD, expect_refusal};
-use crate::upgrade::{LAST_RELEASE, build_release};
+use crate::upgrade::build_release;
 
+/// Version 0.9.0, the last one in which the users of v3 did not protect v2.
+pub(super) const OPEN_V2_RELEASE: &str = "4c5d0c03";
 const PORTS: &str = "{2379,22379,32379}";
 const RESTART: &str = "docker/rolling-restart";
 
@@ -50,7 +52,7 @@ fn rolling_restart_closes_v2_only_after_the_operator_agrees_needs_root() -> anyh
 /// The members run the release as the image `kvorum`, and have a v2 key. Today's image is `kvorum:new`.
 fn start_release_with_v3_users(network: &Network) -> anyhow::Result<()> {
     network.shell(WORKSTATION, "docker tag kvorum kvorum:new")?;
-    let (server, client) = (build_release(LAST_RELEASE)?.path, kvorumctl_path()?);
+    let (server, client) = (build_release(OPEN_V2_RELEASE)?.path, kvorumctl_path()?);
     network.control("image", WORKSTATION, &[&server.to_string_lossy(), &client.to_string_lossy()])?;
     network.check_out_current()?;
     start_with_override(&mut Operator::new(network, ONE_MACHINE_PAGE)?)?;

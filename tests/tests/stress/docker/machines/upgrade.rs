@@ -1,4 +1,4 @@
-//! `apply` upgrades clusters that the last release has made with its own programs and scripts.
+//! `apply` upgrades clusters that a release has made with its own programs and scripts.
 
 use anyhow::{Context as _, ensure};
 use tests::until;
@@ -6,26 +6,25 @@ use types::LEVEL;
 
 use super::apply::{apply, ensure_nothing_to_do, expect_apply_refusal, restarted, set_key};
 use super::clients::Application;
+use super::lockout::OPEN_V2_RELEASE;
 use super::network::{Network, WORKSTATION};
 use super::operator::{Operator, PASSWORD};
 use super::{ADD_USER, MACHINES, PAGE, START, UPGRADE, ensure_image, ensure_variable, member_logs};
 use crate::docker::TIMEOUT;
-use crate::upgrade::{LAST_RELEASE, build_release};
+use crate::upgrade::{LAST_LEVEL, LAST_RELEASE, build_release};
 
 const OLD_IMAGE: &str = "kvorum";
 const NEW_IMAGE: &str = "kvorum:new";
-const OLD_LEVEL: &str = "7";
-/// The scripts of the release need GNU's tools, and machine 2 prefers BusyBox's.
+const OPEN_V2_LEVEL: u32 = 7;
+/// The scripts of 0.9.0 need GNU's tools, and machine 2 prefers BusyBox's.
 const GNU_TOOLS: &str = "PATH=/usr/local/bin:/usr/bin:/bin";
 
-/// The release has given v2 its own users, which a rollback needs.
 #[test]
 #[ignore = "make test-full PART=compose-machines: needs Docker"]
 fn released_cluster_is_upgraded_rolled_back_and_raised_needs_root() -> anyhow::Result<()> {
     let network = &Network::start(&MACHINES)?;
-    let released = &mut install_release(network)?;
-    let with_gnu_tools = format!("{GNU_TOOLS} node2/member");
-    released.run_replacing(&[WORKSTATION], START, &[1], &[("node2/member", &with_gnu_tools)])?;
+    let released = &mut install_release(network, LAST_RELEASE)?;
+    released.run(&[WORKSTATION], START, &[1])?;
     released.run(&[WORKSTATION], ADD_USER, &[1])?;
 
     let mut application = Application::acquire(network, &MACHINES)?;
@@ -36,7 +35,7 @@ fn released_cluster_is_upgraded_rolled_back_and_raised_needs_root() -> anyhow::R
     // After the level has risen, only a restore leads back to the old image.
     apply(network, "--restore=backup.db")?;
     ensure_image(network, &MACHINES, OLD_IMAGE)?;
-    wait_for_level(network, OLD_LEVEL)
+    wait_for_level(network, LAST_LEVEL)
 }
 
 fn upgrade_and_roll_back(network: &Network) -> anyhow::Result<()> {
@@ -47,10 +46,10 @@ fn upgrade_and_roll_back(network: &Network) -> anyhow::Result<()> {
         ensure!(restarted(&apply(network, "")?).len() == 3, "the run does not restart each member once");
         ensure_image(network, &MACHINES, image)?;
         ensure_nothing_to_do(network)?;
-        wait_for_level(network, OLD_LEVEL)?;
+        wait_for_level(network, LAST_LEVEL)?;
     }
     Operator::new(network, PAGE)?.run(&[WORKSTATION], UPGRADE, &[1])?;
-    wait_for_level(network, &LEVEL.to_string())?;
+    wait_for_level(network, LEVEL)?;
     ensure_nothing_to_do(network)?;
 
     set_key(network, "image", OLD_IMAGE)?;
@@ -63,9 +62,9 @@ fn start_without_containers(network: &Network) -> anyhow::Result<()> {
         network.show(machine, &format!("cd node{machine}; docker compose down"))?;
     }
     apply(network, "")?;
-    ensure_variable(network, &MACHINES, &format!("ETCD_MAX_LEVEL={OLD_LEVEL}"))?;
+    ensure_variable(network, &MACHINES, &format!("ETCD_MAX_LEVEL={OPEN_V2_LEVEL}"))?;
     network.show(1, "cd node1; docker compose down; docker compose up -d --wait")?;
-    ensure_variable(network, &[1], &format!("ETCD_MAX_LEVEL={OLD_LEVEL}"))
+    ensure_variable(network, &[1], &format!("ETCD_MAX_LEVEL={OPEN_V2_LEVEL}"))
 }
 
 /// The cluster has users only in v3, so the upgrade closes v2.
@@ -73,7 +72,11 @@ fn start_without_containers(network: &Network) -> anyhow::Result<()> {
 #[ignore = "make test-full PART=compose-machines: needs Docker"]
 fn adopted_cluster_is_upgraded_only_after_consent_to_the_lockout_needs_root() -> anyhow::Result<()> {
     let network = &Network::start(&MACHINES)?;
-    let released = &mut install_release(network)?;
+    let released = &mut install_release(network, OPEN_V2_RELEASE)?;
+    for machine in MACHINES {
+        let changes = [("1 docker", &*format!("{machine} docker"))];
+        released.run_replacing(&[WORKSTATION], "Copy the image", &[1], &changes)?;
+    }
     start_adopted_cluster(network)?;
     released.run(&[WORKSTATION], ADD_USER, &[1])?;
     let ensure_v2_status = |status: &str| {
@@ -95,7 +98,7 @@ fn adopted_cluster_is_upgraded_only_after_consent_to_the_lockout_needs_root() ->
         ensure_v2_status("401")?;
         ensure_image(network, &MACHINES, NEW_IMAGE)?;
         ensure_nothing_to_do(network)?;
-        wait_for_level(network, OLD_LEVEL)
+        wait_for_level(network, OPEN_V2_LEVEL)
     };
     application.run_during(upgrade).with_context(|| member_logs(network))?;
     start_without_containers(network)?;
@@ -104,19 +107,14 @@ fn adopted_cluster_is_upgraded_only_after_consent_to_the_lockout_needs_root() ->
     application.check_writes(&MACHINES)
 }
 
-/// Gives all machines the release's image, and returns an operator who has the release's page.
-fn install_release(network: &Network) -> anyhow::Result<Operator<'_>> {
+/// Gives the workstation a release's image, and returns an operator who has the release's page.
+fn install_release<'a>(network: &'a Network, commit: &str) -> anyhow::Result<Operator<'a>> {
     network.shell(WORKSTATION, &format!("docker tag kvorum {NEW_IMAGE}"))?;
-    let server = build_release(LAST_RELEASE)?.path;
-    let client = server.with_file_name(format!("kvorumctl-{LAST_RELEASE}"));
-    let arguments = [&server.to_string_lossy(), &*client.to_string_lossy(), LAST_RELEASE];
+    let server = build_release(commit)?.path;
+    let client = server.with_file_name(format!("kvorumctl-{commit}"));
+    let arguments = [&server.to_string_lossy(), &*client.to_string_lossy(), commit];
     network.control("image", WORKSTATION, &arguments)?;
-    let mut released = Operator::new(network, &network.check_out_release(LAST_RELEASE, PAGE)?)?;
-    for machine in MACHINES {
-        let changes = [("1 docker", &*format!("{machine} docker"))];
-        released.run_replacing(&[WORKSTATION], "Copy the image", &[1], &changes)?;
-    }
-    Ok(released)
+    Operator::new(network, &network.check_out_release(commit, PAGE)?)
 }
 
 /// The release's `cluster adopt` writes the description, with `peer-urls` and without `initial-root-password`.
@@ -146,12 +144,12 @@ fn update_folders(network: &Network) -> anyhow::Result<()> {
     network.show(WORKSTATION, "prod/admin/kvorumctl cluster update --dir=prod").map(drop)
 }
 
-fn wait_for_level(network: &Network, level: &str) -> anyhow::Result<()> {
+fn wait_for_level(network: &Network, level: u32) -> anyhow::Result<()> {
     for machine in MACHINES {
         let read = || {
             network.shell(machine, "curl -fsS 127.0.0.1:2381/metrics | sed -n 's/^kvorum_cluster_level //p'")
         };
-        until(TIMEOUT, || read().ok().filter(|found| found.trim() == level))
+        until(TIMEOUT, || read().ok().filter(|found| found.trim() == level.to_string()))
             .with_context(|| format!("machine {machine} has the level {:?}, and not {level}", read()))?;
     }
     Ok(())
