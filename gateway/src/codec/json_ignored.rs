@@ -1,13 +1,14 @@
 //! Finds what a JSON parser would ignore in a request: unknown fields, unknown names of enum values, fields that are given
 //! twice, and text after the object. It leaves all other mistakes to the parser, and stops at the first syntax error.
 //!
-//! An unknown field is refused if its name resembles one that has an effect, or if its object lacks a main part that it could
-//! stand for. Any other is a library's own, and is ignored.
+//! An unknown field is refused if its name resembles one that has an effect, if its object lacks a main part that it could
+//! stand for, or if it contains a field that its object lacks. Any other is a library's own, and is ignored.
 //!
 //! INVARIANT: nothing is allocated for a valid request whose names have no escapes.
 //! INVARIANT: it gets at least as far as the parser, so it sees each string that the parser would refuse for its type.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::Hash;
 use std::ops::ControlFlow;
@@ -97,6 +98,8 @@ impl fmt::Display for Path<'_> {
 struct Substitutes<'t> {
     for_scalar: Option<Cow<'t, [u8]>>,
     for_object: Option<Cow<'t, [u8]>>,
+    /// For each field of the object, the first unknown one that contains it, as `options` may contain `lease`.
+    wrappers: BTreeMap<usize, Cow<'t, [u8]>>,
 }
 
 struct Walk<'a, 't, F> {
@@ -209,6 +212,12 @@ impl<'a, 't, F: FnMut(&[u8]) -> ControlFlow<()>> Walk<'a, 't, F> {
             }
             if !is_zero(value) {
                 substitutes.for_scalar.get_or_insert_with(|| name.clone());
+                for inner in field_names(value) {
+                    let is_it = |field: &Field| field.names.iter().any(|known| known.as_bytes() == &*inner);
+                    if let Some(index) = object.fields.iter().position(is_it) {
+                        substitutes.wrappers.entry(index).or_insert_with(|| name.clone());
+                    }
+                }
                 if substitutes.for_object.is_none()
                     && object.has_object_field()
                     && self.has_known_name(object, value)
@@ -238,14 +247,10 @@ impl<'a, 't, F: FnMut(&[u8]) -> ControlFlow<()>> Walk<'a, 't, F> {
 
     /// Whether a value has a field with such a name, at any depth.
     fn has_known_name(&mut self, object: &'a ObjectType, value: &'t [u8]) -> bool {
-        let mut previous: &[u8] = &[];
-        Tokens::new(value).any(|token| {
-            let name = std::mem::replace(&mut previous, token);
-            token == b":" && string_content(name).is_ok_and(|name| self.resembles_known_name(object, name))
-        })
+        field_names(value).any(|name| self.resembles_known_name(object, name))
     }
 
-    /// Refuses an unknown field that may stand for a main part which is missing.
+    /// Refuses an unknown field that may stand for a main part which is missing, or contains a missing field.
     #[cold]
     fn check_main_parts(
         &mut self,
@@ -263,6 +268,9 @@ impl<'a, 't, F: FnMut(&[u8]) -> ControlFlow<()>> Walk<'a, 't, F> {
             if let Some(name) = if takes_object { &substitutes.for_object } else { &substitutes.for_scalar } {
                 return self.refuse_unknown_field(object, path, name, (part.len() <= 2).then_some(field));
             }
+        }
+        if let Some((index, name)) = substitutes.wrappers.iter().find(|(index, _)| given[**index].is_none()) {
+            self.refuse_unknown_field(object, path, name, Some(&object.fields[*index]));
         }
     }
 
@@ -322,6 +330,15 @@ impl<'a, 't, F: FnMut(&[u8]) -> ControlFlow<()>> Walk<'a, 't, F> {
     fn skip_value(&mut self, first: &'t [u8]) -> Result<(), Stop> {
         json_tokens::skip_value(&mut std::iter::from_fn(|| self.next_token().ok()), first).ok_or(Stop::Syntax)
     }
+}
+
+/// The names of the fields within a value, at any depth.
+fn field_names(value: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    let mut previous: &[u8] = &[];
+    Tokens::new(value).filter_map(move |token| {
+        let name = std::mem::replace(&mut previous, token);
+        (token == b":").then(|| string_content(name).ok())?
+    })
 }
 
 /// Whether a value is the one that a missing field has, so that it changes nothing whichever field it stands for.

@@ -31,7 +31,9 @@ pub(crate) enum Subject {
 const SHORT_LETTERS_MAX: usize = 5;
 
 /// A name for keys that begins with one of these words is a condition or a lifetime, however it goes on.
-const LEADING_WORDS: [&str; 4] = ["if", "prev", "ttl", "lease"];
+const LEADING_WORDS: [&str; 5] = ["if", "prev", "previous", "ttl", "lease"];
+/// So is one that ends with one of these, such as `oldValue` or `expectedIndex`.
+const TRAILING_WORDS: [&str; 7] = ["value", "index", "revision", "exist", "exists", "ttl", "lease"];
 /// So many names of one request are compared with a vocabulary. Any further one counts as meant.
 pub(crate) const LOOKUPS_MAX: usize = 64;
 
@@ -71,7 +73,7 @@ impl Subject {
                 "prevExist prevValue prevIndex dir refresh recursive noValueOnSuccess quorum sorted wait waitIndex stream after \
                  descending hidden prefix from-key rev consistency order sort-by print-value-only range once listen \
                  swap-with-value swap-with-index with-value with-index in-order forever after-index if then else \
-                 modifiedIndex createdIndex expiration expire prevNode grantedTTL"
+                 modifiedIndex createdIndex expiration expire prevNode grantedTTL timeToLive append"
             }
             Self::Users => {
                 "enabled roles grant revoke permissions kv read write readwrite path prefix from-key new-user-password detail"
@@ -94,9 +96,12 @@ impl Subject {
                 && known.len().abs_diff(asked.len()) <= 1
                 && strsim::osa_distance(known, &asked) <= 1
         };
+        let is_among =
+            |word: Option<&String>, list: &[&str]| word.is_some_and(|word| list.contains(&word.as_str()));
         names.contains(&asked)
             || (self == Self::Keys
-                && asked_words.first().is_some_and(|word| LEADING_WORDS.contains(&word.as_str())))
+                && (is_among(asked_words.first(), &LEADING_WORDS)
+                    || is_among(asked_words.last(), &TRAILING_WORDS)))
             || (!asked_words.is_empty() && asked_words.iter().all(|word| words.contains(word)))
             || names.iter().any(is_near)
     }
@@ -147,8 +152,9 @@ mod tests {
             (
                 Subject::Keys,
                 "ttl prefix prefx rev from_key fromkey lease_id leaseID withPrefix end prevExists recursive modRevision \
-                 modifiedIndex expires prevVal ttl_seconds if_not_exists isPrefix dry_run",
-                "retry_auth php-etcd-client filler request_id trace_id api_key session timeout comment consistent _ name",
+                 modifiedIndex expires prevVal ttl_seconds if_not_exists isPrefix dry_run previousValue previous_state oldValue \
+                 expectedIndex mustExist key_ttl time_to_live append",
+                "retry_auth php-etcd-client filler request_id trace_id api_key session timeout comment consistent _ name client_version",
             ),
             (
                 Subject::Users,

@@ -42,6 +42,9 @@ const PARAMETERS: [&str; 18] = [
     "hidden",
 ];
 
+/// So many of them, from the first on, change a write.
+const WRITE_PARAMETERS: usize = 9;
+
 /// Where a request takes no body, a longer one is refused unread.
 const UNUSED_BODY_BYTES_MAX: usize = 1024;
 
@@ -65,7 +68,7 @@ pub(super) fn check_parameters(
             PARAMETERS.iter().zip(&mut first_values).find(|(known, _)| known.as_bytes() == name)
         else {
             if !is_sent() && may_change_write(method, form, index, (name, value)) {
-                refuse_unknown(name, value, strictness)?;
+                refuse_unknown((name, value), may_be_value(method, form, index), strictness)?;
             } else {
                 ignored.get_or_insert((name, value));
             }
@@ -118,15 +121,19 @@ pub(super) fn check_read(
 /// Whether the unknown parameter with this index may have been meant to change a write. It may resemble a name that has an
 /// effect, be the rest of a value whose `&` was not encoded, or stand for a value that is missing.
 fn may_change_write(method: &Method, form: &Form, index: usize, (name, value): (&[u8], &[u8])) -> bool {
+    may_be_value(method, form, index)
+        || !is_named_parameter(name, value)
+        || nearest::find(name, PARAMETERS).is_some()
+        || Subject::Keys.has_name_like(name)
+}
+
+/// Whether the parameter with this index may be a value that is missing, or the rest of one.
+fn may_be_value(method: &Method, form: &Form, index: usize) -> bool {
     let lacks_value = method != Method::DELETE
         && form.get_first("value").is_none()
         && flag(form, "dir") != Some(true)
         && flag(form, "refresh") != Some(true);
-    lacks_value
-        || !is_named_parameter(name, value)
-        || form.names_before(index).any(|earlier| matches!(earlier, b"value" | b"prevValue"))
-        || nearest::find(name, PARAMETERS).is_some()
-        || Subject::Keys.has_name_like(name)
+    lacks_value || form.names_before(index).any(|earlier| matches!(earlier, b"value" | b"prevValue"))
 }
 
 /// Whether another parameter wins over this one, and nothing that was meant is lost.
@@ -158,13 +165,23 @@ fn refuse_misspelled(name: &[u8], nearest: &str, strictness: &Strictness) -> Res
     })
 }
 
-fn refuse_unknown(name: &[u8], value: &[u8], strictness: &Strictness) -> Result<(), IgnoredPartError> {
-    if let Some(nearest) = nearest::find(name, PARAMETERS) {
+fn refuse_unknown(
+    (name, value): (&[u8], &[u8]),
+    may_be_value: bool,
+    strictness: &Strictness,
+) -> Result<(), IgnoredPartError> {
+    let valid = &PARAMETERS[..WRITE_PARAMETERS];
+    if let Some(nearest) = nearest::find(name, valid.iter().copied()) {
         return refuse_misspelled(name, nearest, strictness);
     }
     if is_named_parameter(name, value) {
         return strictness.refuse(PartKind::Parameter, cut(name), || {
-            format!("kvorum: v2 has no parameter {}; {URLENCODE}", quoted(name))
+            let advice = if may_be_value {
+                URLENCODE.to_owned()
+            } else {
+                format!("a write takes {}", valid.join(", "))
+            };
+            format!("kvorum: v2 has no parameter {}; {advice}", quoted(name))
         });
     }
     strictness.refuse(PartKind::Parameter, "text", || {

@@ -77,9 +77,17 @@ fn check_compare(
     }
     strictness.refuse(PartKind::Comparison, (operand, target), || {
         let default = if target == Version { ", which is the default," } else { "" };
+        let own = match target {
+            Version => "version",
+            Create => "create_revision",
+            Mod => "mod_revision",
+            Value => "value",
+            Lease => "lease",
+        };
         let (target, fitting) = (target.as_str_name(), fitting.as_str_name());
         format!(
-            "kvorum: a comparison with the target {target}{default} would ignore its field {operand}; set target to {fitting}"
+            "kvorum: a comparison with the target {target}{default} would ignore its field {operand}; set target to {fitting}, \
+             or give the field {own} instead"
         )
     })
 }

@@ -19,6 +19,12 @@ const V3: &[(&str, &str, &str)] = &[
         "'Value' does not exist in the PutRequest; the nearest valid name is value",
     ),
     ("kv/put", r#"{"key":"YQ==","le\u0061s":1}"#, "nearest valid name is lease"),
+    (
+        "kv/put",
+        r#"{"key":"YQ==","value":"YQ==","options":{"lease":7}}"#,
+        "'options' does not exist in the PutRequest, and lease is missing",
+    ),
+    ("kv/put", r#"{"key":"YQ==","value":"YQ==","time_to_live":30}"#, "'time_to_live' does not exist"),
     ("kv/range", r#"{"key":"YQ==","prefix":true}"#, "the valid names are key, range_end, limit"),
     (
         "kv/range",
@@ -41,7 +47,11 @@ const V3: &[(&str, &str, &str)] = &[
         r#"{"compare":[{"key":"YQ==","mod_revision":4}]}"#,
         "would ignore its field mod_revision; set target to MOD",
     ),
-    ("kv/txn", r#"{"compare":[{"key":"YQ==","value":""}]}"#, "set target to VALUE"),
+    (
+        "kv/txn",
+        r#"{"compare":[{"key":"YQ==","value":""}]}"#,
+        "set target to VALUE, or give the field version instead",
+    ),
     ("kv/txn", r#"{"compare":[{"key":"YQ==","target":"LEASE","version":0}]}"#, "set target to VERSION"),
     (
         "kv/txn",
@@ -112,6 +122,13 @@ const V2: &[(&str, &str, &str)] = &[
     ("PUT /v2/keys/a?value=1", "value=2", "value is given twice"),
     ("PUT /v2/keys/a?swap-with-value=x", "value=1", "no parameter 'swap-with-value'"),
     ("DELETE /v2/keys/a?modifiedIndex=3", "", "no parameter 'modifiedIndex'"),
+    (
+        "DELETE /v2/keys/a?previousValue=x",
+        "",
+        "no parameter 'previousValue'; a write takes value, ttl, prevExist",
+    ),
+    ("DELETE /v2/keys/a?with-index=1", "", "a write takes"),
+    ("PUT /v2/keys/a?oldIndex=1", "value=1", "no parameter 'oldIndex'"),
     ("PUT /v2/keys/a", "data=hunter2", "no parameter 'data'"),
     ("DELETE /v2/keys/a?prevValue=a&b=c", "", "no parameter 'b'"),
     ("PUT /v2/keys/a?prevExist=false", "refresh=true&ttl=5", "ignore the parameter refresh"),
