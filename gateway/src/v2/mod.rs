@@ -62,9 +62,12 @@ pub(crate) async fn handle_keys(
     }
     shared.metrics.v2.received_bytes.increment((key.len() + head.uri.query().map_or(0, str::len)) as u64);
     // Errors in the request are reported before missing permissions.
-    let Some(form) = read_form(shared, &head, upload).await else {
-        let refusal = crate::status::RpcError::no_memory(shared.scheduler.client_pool());
-        return text::error_response(http::StatusCode::SERVICE_UNAVAILABLE, &refusal.text);
+    let form = match read_form(shared, &head, upload).await {
+        Ok(form) => form,
+        Err(error) => {
+            let refusal = error.to_rpc_error(shared);
+            return text::error_response(http::StatusCode::SERVICE_UNAVAILABLE, &refusal.text);
+        }
     };
     let parsed = form.and_then(|form| {
         let operation = params::parse(method, key, &form)?;
@@ -150,14 +153,14 @@ pub(crate) fn handle_non_utf8_path(shared: &GatewayState, path: &[u8]) -> Respon
     }
 }
 
-/// The parameters of the body and the query. `None` if there is no memory for them.
+/// The parameters of the body and the query. The outer error is one after which the same request can succeed.
 ///
 /// As in etcd, the body of a PUT or POST comes first. etcd does not read that of a DELETE, and so drops a condition in it.
 async fn read_form(
     shared: &GatewayState,
     head: &request::Parts,
     upload: &mut RequestBody,
-) -> Option<Result<Form, RequestError>> {
+) -> Result<Result<Form, RequestError>, BodyError> {
     let (mut of_body, mut error) = (Form::default(), None);
     let is_deletion = head.method == Method::DELETE;
     if matches!(head.method, Method::PUT | Method::POST) || (is_deletion && upload.is_unread()) {
@@ -176,26 +179,24 @@ async fn read_form(
     let (of_query, bad_query) = Form::parse(head.uri.query().unwrap_or_default().as_bytes());
     let (mut form, second) = if is_deletion { (of_query, of_body) } else { (of_body, of_query) };
     form.append(second);
-    Some(error.or(bad_query).map_or(Ok(form), |cause| Err(RequestError::new(210, cause))))
+    Ok(error.or(bad_query).map_or(Ok(form), |cause| Err(RequestError::new(210, cause))))
 }
 
 async fn read_body(
     shared: &GatewayState,
     upload: &mut RequestBody,
     is_deletion: bool,
-) -> Option<(Form, Option<String>)> {
+) -> Result<(Form, Option<String>), BodyError> {
     let cause = match upload.collect(shared.limits.body_bytes_max, shared, || ()).await {
         Ok(body) => {
             shared.metrics.v2.received_bytes.increment(body.len() as u64);
-            return Some(Form::parse(if is_deletion && ignored::is_empty_json(&body) { b"" } else { &body }));
+            return Ok(Form::parse(if is_deletion && ignored::is_empty_json(&body) { b"" } else { &body }));
         }
         Err(BodyError::TooLarge) => "http: POST too large",
-        Err(BodyError::TooSlow) => "the body did not arrive in time",
-        Err(BodyError::TooMany) => ApiError::TooManyRequests.text(),
-        Err(BodyError::NoMemory) => return None,
+        Err(error @ (BodyError::TooSlow | BodyError::TooMany | BodyError::NoMemory)) => return Err(error),
         Err(BodyError::Broken) => "unexpected EOF",
     };
-    Some((Form::default(), Some(cause.to_owned())))
+    Ok((Form::default(), Some(cause.to_owned())))
 }
 
 /// `reader` is only called for watches.

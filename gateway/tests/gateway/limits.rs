@@ -167,6 +167,20 @@ async fn slow_and_idle_connections_are_closed_and_busy_ones_are_not() {
 }
 
 #[tokio::test]
+async fn slow_body_of_v2_is_no_invalid_form() {
+    let gateway =
+        TestGateway::start(Limits { body_time_max: Duration::from_millis(200), ..Limits::default() }).await;
+    let mut slow = gateway.connect().await;
+    let request = b"PUT /v2/keys/k HTTP/1.1\r\nContent-Type: application/x-www-form-urlencoded\r\n\
+        Content-Length: 7\r\nConnection: close\r\n\r\nv";
+    slow.write_all(request).await.expect("sent");
+    let mut answer = String::new();
+    slow.read_to_string(&mut answer).await.expect("text");
+    assert!(answer.starts_with("HTTP/1.1 503 ") && !answer.contains("errorCode"), "{answer}");
+    gateway.stop().await;
+}
+
+#[tokio::test]
 async fn shutdown_answers_requests_in_flight() {
     let gateway = TestGateway::start(Limits::default()).await;
     let mut busy = gateway.connect().await;
