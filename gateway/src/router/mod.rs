@@ -55,7 +55,7 @@ pub(crate) async fn handle(
     shutdown: &Shutdown,
 ) -> Response<Body> {
     // Boxed, so that other requests need no memory for it.
-    let without_user = (connection.has_certificate && anonymous::take_anonymous_mark(request.headers_mut()))
+    let without_user = anonymous::take_anonymous_mark(request.headers_mut())
         .then(|| Box::new(Connection { peer_name: None, ..connection.clone() }));
     let connection = without_user.as_deref().unwrap_or(connection);
     match shared.cors.check(&request, connection.kind()) {

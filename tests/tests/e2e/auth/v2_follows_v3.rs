@@ -222,6 +222,10 @@ fn only_the_anonymous_role_opens_keys_while_v2_follows_v3() -> anyhow::Result<()
     member.ctl("role add v2-anonymous; role grant-permission v2-anonymous readwrite /net/ --prefix")?;
     member.expect("", "200 GET /net?recursive=true\n201 PUT /net/b?value=1&ttl=60\n401 GET /other")?;
     member.expect("root:wrong", "401 GET /net/a")?;
+    // A v2 proxy sends this, also to a member that has not asked for its certificate.
+    let mark = [("Authorization".to_owned(), "Anonymous".to_owned())];
+    let marked = encode_request("GET", "/v2/keys/net/a", &mark, None);
+    assert_eq!(send_on_new_connection(member.address(), &marked, TIMEOUT)?.status, 200);
     member.add_user("other", "read /other")?;
     member.expect("other", "200 PUT /net/b?value=2\n404 GET /other")?;
     ensure!(member.send("", "PUT /v2/auth/enable", "")?.status == 401);
