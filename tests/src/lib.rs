@@ -28,6 +28,7 @@ pub mod metrics;
 pub mod node;
 pub mod object_store;
 pub mod operator_actions;
+pub mod peer_port;
 pub mod rehearsal;
 pub mod revision_clock;
 pub mod text;

@@ -6,7 +6,7 @@
 //! fences the old side ──────────────────────────────────────────────────────────────────► given up
 //!          │          ◄──────────────────────────────────────────────────────────────────
 //!          │                             `recover --keep` on its side
-//!          └── the old side had removed the recovered member ──► void, which no command undoes
+//!          └── the recovered member was removed, or is a copy ──► void, which no command undoes
 //! ```
 //!
 //! `--keep` is for a member that a recovery has fenced, or that is stopped and whose recovery is given up.
@@ -33,7 +33,7 @@ pub(crate) struct RecoveryChoice {
     pub(crate) history: HistoryId,
     /// How often the operator has changed sides. While that is odd, the history is given up.
     reversals: u32,
-    /// Whether the cluster had removed the member that was recovered.
+    /// Whether the cluster had removed the member that was recovered, or has found its original running.
     pub(crate) is_void: bool,
     /// The history has used this revision and this term, so later recoveries jump from there.
     revision: u64,

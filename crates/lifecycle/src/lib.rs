@@ -41,6 +41,7 @@ pub use peer_urls::{align_own_urls, leads_to_this_machine};
 pub use poller::{StatusPoller, announce_status, fetch_status};
 pub use srv::SrvError;
 pub use status::{AdmitError, BackupCheck, Handshake, MemberStatus, PeerRecords, Phase, Successor};
+pub use transport::PublicKey;
 
 /// Time limit for each step of a request to another member at a start. Members that are not running refuse the connection
 /// immediately, but busy ones may need some time.
@@ -178,6 +179,13 @@ pub fn own_urls(params: &BootstrapParams) -> Vec<String> {
     };
     let listed = listed.iter().filter_map(|cluster| cluster.peer_urls(&params.name)).flatten();
     listed.chain(&params.peer_urls).map(ToString::to_string).collect()
+}
+
+/// All peer URLs in `--initial-cluster`, whether or not it fits this member's other settings.
+pub fn listed_urls(params: &BootstrapParams) -> Vec<String> {
+    let InitialClusterSource::List(list) = &params.source else { return Vec::new() };
+    let members = InitialCluster::parse(list).and_then(|cluster| cluster.members(&params.token));
+    members.into_iter().flatten().flat_map(|member| member.peer_urls).collect()
 }
 
 /// The peer URLs of the other initial members, from the list or from SRV records. Empty if they cannot be found.

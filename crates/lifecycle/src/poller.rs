@@ -9,7 +9,7 @@ use tls::RejectionKind;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use transport::{DialFailure, FetchError, STATUS_PATH, get_members, get_url, post_url};
+use transport::{DialFailure, FetchError, PeerKey, STATUS_PATH, Statement, get_members, get_url, post_url};
 use types::ClusterId;
 
 use crate::PEER_TIMEOUT;
@@ -31,6 +31,8 @@ pub struct StatusPoller {
     tls: Option<Arc<tls::Client>>,
     interval: Duration,
     first_answer_timeout: Duration,
+    /// The pause after an answer that [`Self::ask_again_soon`] leaves.
+    pause_min: Duration,
     path: String,
     sender: watch::Sender<Vec<Answer>>,
     receiver: watch::Receiver<Vec<Answer>>,
@@ -47,6 +49,7 @@ impl StatusPoller {
             tls,
             interval,
             first_answer_timeout,
+            pause_min: interval.min(CLOSED_PORT_INTERVAL),
             path,
             sender,
             receiver,
@@ -60,6 +63,12 @@ impl StatusPoller {
     #[must_use]
     pub fn with_election_timeout(self, election: Duration) -> Self {
         Self { first_answer_timeout: (election / 2).clamp(FIRST_ANSWER_TIMEOUT, 2 * PEER_TIMEOUT), ..self }
+    }
+
+    /// Changes the shortest pause after an answer.
+    #[must_use]
+    pub fn with_pause_min(self, pause_min: Duration) -> Self {
+        Self { pause_min, ..self }
     }
 
     /// Asks each URL once. A slow process gets more time than at a start, because its answer cannot come later: enough for a
@@ -88,7 +97,7 @@ impl StatusPoller {
             self.sender.send_modify(|answers| answers.push(Answer::new(&url, Reply::Pending)));
             let sender = self.sender.clone();
             let report = move |reply| sender.send_modify(|answers| answers[number].reply = reply);
-            let times = (self.first_answer_timeout, self.interval);
+            let times = (self.first_answer_timeout, self.interval, self.pause_min);
             self.tasks.spawn(poll_url(
                 url,
                 self.path.clone(),
@@ -109,6 +118,7 @@ impl StatusPoller {
     pub fn clear(&mut self) {
         *self = Self {
             first_answer_timeout: self.first_answer_timeout,
+            pause_min: self.pause_min,
             ..Self::new(self.tls.take(), self.interval)
         };
     }
@@ -128,7 +138,7 @@ async fn poll_url(
     url: String,
     path: String,
     tls: Option<Arc<tls::Client>>,
-    (first_answer_timeout, interval): (Duration, Duration),
+    (first_answer_timeout, interval, pause_min): (Duration, Duration, Duration),
     mut end_pause: watch::Receiver<()>,
     report: impl Fn(Reply),
 ) {
@@ -157,9 +167,9 @@ async fn poll_url(
         // A silent machine has had its pause, and may return at any moment.
         let was_silent = failures > 0 && asked_at.elapsed() >= interval;
         let is_quick = is_closed || was_silent || (1..=QUICK_RETRIES_MAX).contains(&failures);
-        sleep(if is_quick { CLOSED_PORT_INTERVAL } else { interval.min(CLOSED_PORT_INTERVAL) }).await;
+        sleep(if is_quick { CLOSED_PORT_INTERVAL } else { pause_min }).await;
         if !is_quick {
-            drop(timeout(interval.saturating_sub(CLOSED_PORT_INTERVAL), end_pause.changed()).await);
+            drop(timeout(interval.saturating_sub(pause_min), end_pause.changed()).await);
         }
         end_pause.mark_unchanged();
         asked_at = Instant::now();
@@ -192,14 +202,17 @@ pub async fn fetch_status(url: &str, tls: Option<&tls::Client>) -> Result<Member
     fetch_status_at(url, STATUS_PATH, tls).await
 }
 
-/// Tells the process at `url` the status of a recovered member. Returns that of the process, if it answers.
+/// Tells the process at `url` the status of this member, signed for `process`. Returns its status, if it answers.
 pub async fn announce_status(
-    url: &str,
+    (url, process): (&str, u64),
     own: &MemberStatus,
+    key: &PeerKey,
     tls: Option<&tls::Client>,
 ) -> Option<MemberStatus> {
-    let body = serde_json::to_vec(own).ok()?.into();
-    parse_status(&post_url(url, STATUS_PATH, body, tls, PEER_TIMEOUT).await.ok()?.body)
+    let status = serde_json::to_vec(own).ok()?;
+    let path =
+        format!("{STATUS_PATH}?proof={}", key.sign(Statement::Announcement { process, status: &status }));
+    parse_status(&post_url(url, &path, status.into(), tls, PEER_TIMEOUT).await.ok()?.body)
 }
 
 fn parse_status(body: &[u8]) -> Option<MemberStatus> {

@@ -21,7 +21,8 @@
 //! - A *survivor* is a member that answered with the data of A during the recovery. It had no entry that B lacks, unless it had the
 //!   alarm CORRUPT. The other members are *lost*.
 //! - A recovery is *given up* if the operator has chosen the old history after all. It is *void* if the old history had removed the
-//!   member that was recovered, whose data was therefore outdated. In both cases it fences nobody: see [`crate::choice`].
+//!   member that was recovered, whose data was therefore outdated, or if it was made on a copy of a member that still runs. In both
+//!   cases it fences nobody: see [`crate::choice`].
 //! - *Rivals* are two histories of one cluster of which neither fences the other. If both serve, that is a split brain.
 //! - *Siblings* are rivals of which at least one began with a recovery. `kvorum recover --rejoin` can move a member between them.
 //! - A member is *stranded* if it has neither an entry nor a leader, and a serving peer does not list it. Either the history that
@@ -153,7 +154,7 @@ impl MemberStatus {
     }
 
     /// Whether recoveries lead from this history to that of `peer`, even if they fence nobody.
-    fn is_superseded_by(&self, peer: &Self) -> bool {
+    pub(crate) fn is_superseded_by(&self, peer: &Self) -> bool {
         let Some(record) = peer.recovery.as_ref().filter(|_| !self.has_history_id_of(peer)) else {
             return false;
         };

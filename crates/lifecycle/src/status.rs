@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use transport::PublicKey;
 use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord, RecoveryRecord, Sites, Term};
 
 use crate::choice::RecoveryChoice;
@@ -57,6 +58,9 @@ pub enum BackupCheck {
 pub struct PeerRecords {
     /// The id of each member's data directory, including this member's.
     pub directories: BTreeMap<MemberId, u64>,
+    /// The pinned key of each peer. Unlike the rest, they are never passed on.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub keys: BTreeMap<MemberId, PublicKey>,
     /// Members that have forced a new cluster, although this one had its quorum.
     pub split_off: BTreeSet<MemberId>,
     /// Members whose `--force-new-cluster` was refused, and that have not connected since. They cannot record that themselves,
@@ -112,6 +116,8 @@ pub struct MemberStatus {
     pub cluster: ClusterId,
     /// Its id in that cluster, or zero if that is not known.
     pub member: MemberId,
+    /// The key by which it proves that id. `None` while it is starting, and for version 0.10.
+    pub key: Option<PublicKey>,
     /// Without data: whether it asks for a new identity. With data: whether it promotes itself.
     pub rejoins: bool,
     /// Without data: whether there are backups.
@@ -296,6 +302,11 @@ impl MemberStatus {
 
     pub(crate) fn is_etcd(&self) -> bool {
         self.name.is_none()
+    }
+
+    /// Whether the process has opened its data, and exchanges requests as a member.
+    pub(crate) fn is_started(&self) -> bool {
+        self.is_recovering.is_some()
     }
 
     pub(crate) fn is_restored(&self) -> bool {

@@ -114,6 +114,8 @@ pub struct InitialCluster {
     pub members: Vec<MemberRecord>,
     /// The members in `--initial-cluster`, whose peer URLs a recovery takes if this member has moved.
     pub listed_members: Vec<MemberRecord>,
+    /// The peer URLs in that flag, which count as recorded.
+    pub listed_urls: Vec<String>,
     /// The names in `--initial-cluster`, if this member would bootstrap a cluster with them after the loss of its data.
     pub bootstrap_names: Option<Vec<String>>,
 }
@@ -193,6 +195,8 @@ pub struct AuthConfig {
     pub initial_root_password: Option<InitialRootPassword>,
     /// Whether saving a snapshot needs the root of v2 while only v2 has users.
     pub require_v2_root: bool,
+    /// Whether every client needs a certificate.
+    pub requires_certificates: bool,
 }
 
 /// The password that root gets in each API whose authentication is off.

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use types::{ClusterId, MemberId};
 
+use crate::PeerKey;
+
 /// Minimum interval of pings. It is frequent enough even if heartbeats are slow.
 const PING_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Maximum interval of pings.
@@ -38,6 +40,8 @@ pub struct Config {
     pub cluster: ClusterId,
     /// The id of this member.
     pub member: MemberId,
+    /// The key by which it proves that id.
+    pub key: PeerKey,
     /// The server version that this member reports, in etcd's numbering, such as `3.5.0`.
     pub version: String,
     /// The peer URLs of this member, for peers that do not know it yet.

@@ -271,10 +271,13 @@ pub(crate) async fn request_peer(
         ConnectionPool::new(&shared.handle, config.tls.as_deref().cloned(), config.dial_timeout())
     });
     for url in &peer.urls() {
-        let headers = shared.request_headers(peer.id);
-        let request =
-            timeout(READ_TIMEOUT, Response::send_request(&pool, url, path, inquiry.clone(), headers));
-        match request.await.unwrap_or(Err(FetchError::Silence(READ_TIMEOUT))) {
+        let send = || Response::send_request(&pool, url, path, inquiry.clone(), shared.request_headers(peer));
+        let request = async {
+            let response = send().await?;
+            peer.answer_challenge(config, response.challenge);
+            if response.status == StatusCode::UNAUTHORIZED { send().await } else { Ok(response) }
+        };
+        match timeout(READ_TIMEOUT, request).await.unwrap_or(Err(FetchError::Silence(READ_TIMEOUT))) {
             Ok(response) => return response.error_for_status().await,
             Err(error) => last = error,
         }
@@ -294,6 +297,7 @@ fn source_as_io_error(error: &(dyn Error + 'static)) -> std::io::Error {
 pub struct Response {
     status: StatusCode,
     cluster: Option<ClusterId>,
+    challenge: Option<u64>,
     body: Incoming,
     decoder: FrameDecoder,
     ready: VecDeque<Bytes>,
@@ -324,6 +328,7 @@ impl Response {
         Ok(Self {
             status: parts.status,
             cluster: peer_headers::cluster_id(&parts.headers),
+            challenge: peer_headers::challenge(parts.status, &parts.headers),
             body,
             decoder: FrameDecoder::default(),
             ready: VecDeque::new(),

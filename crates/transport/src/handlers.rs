@@ -1,16 +1,6 @@
-//! The HTTP requests that the peer port answers: `/version` and `/members` as in etcd, and fingerprints and snapshots
-//! for members of this cluster.
+//! The responses of the peer port to each [`Route`], apart from streams.
 //!
-//! | path | response |
-//! |---|---|
-//! | `/kvorum/fingerprint?index=N` | the fingerprint at index N, as a decimal number |
-//! | `/kvorum/conversion` | for anybody: whether the data was converted from etcd's, and who is awaited |
-//! | `/kvorum/status` | for anybody: what the decision about a start needs to know. A `POST` has the sender's |
-//! | `POST /kvorum/join` | for anybody: adds a member that has no data |
-//! | `POST /kvorum/leases` | the leader's response to the inquiry in the body |
-//! | `/kvorum/tokens?QUERY` | a page of the hashes of simple tokens |
-//! | `/kvorum/snapshot/ID` | the manifest of a snapshot |
-//! | `/kvorum/snapshot/ID/FILE?offset=N` | a file from offset N on, in frames |
+//! INVARIANT: a route needs a member's proof unless [`respond`] lists it as public.
 
 use std::io;
 use std::sync::Arc;
@@ -18,13 +8,14 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, ORIGIN};
-use http::{Method, Response, StatusCode, request};
+use http::{Method, Response, StatusCode, Uri, request};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use types::{ClusterId, Index, MemberId, MemberRecord};
 
+use crate::Route;
 use crate::fetch::MemberJson;
 use crate::frame::FrameEncoder;
 use crate::join::JoinResponse;
@@ -40,13 +31,6 @@ const CHUNKS_MAX: usize = 2;
 
 /// Maximum size of an inquiry and of its response, in bytes.
 pub const INQUIRY_BYTES_MAX: usize = 256 << 10;
-/// The path for inquiries.
-pub(crate) const INQUIRY_PATH: &str = "/kvorum/leases";
-
-/// The path at which members that start on etcd's data find out whether it was converted.
-pub const CONVERSION_PATH: &str = "/kvorum/conversion";
-/// The path at which every process says who it is, and what data it has.
-pub const STATUS_PATH: &str = "/kvorum/status";
 const JSON: &str = "application/json";
 const PLAIN: &str = "text/plain; charset=utf-8";
 
@@ -60,60 +44,58 @@ pub struct RouteResponse {
     pub body: Bytes,
 }
 
-/// Answers a GET request.
-pub(crate) async fn handle_get(
+/// Answers a request. Only HTTP/1 passes on a body.
+pub(crate) async fn respond(
     shared: &Arc<TransportState>,
     conn: &InboundConn,
     request: &request::Parts,
+    body: Option<Incoming>,
 ) -> Response<ResponseBody> {
-    let path = request.uri.path();
-    let is_get = request.method == Method::GET;
-    match path {
-        "/version" | "/members" if !is_get => method_not_allowed("GET"),
-        "/version" => version_response(shared, conn, request),
-        "/members" => with_cluster_id_header(
+    let Some(route) = Route::find(&request.method, request.uri.path()) else {
+        return unknown_route_response(shared, request);
+    };
+    match (route, body) {
+        (Route::Version, _) => version_response(shared, conn, request),
+        (Route::Members, _) => with_cluster_id_header(
             shared,
             text_response(StatusCode::OK, JSON, members_json(shared.peer_api.members())),
         ),
-        STATUS_PATH => match shared.peer_api.status() {
-            Some(json) => text_response(StatusCode::OK, JSON, json),
-            None => not_found("404 page not found"),
-        },
-        CONVERSION_PATH => {
-            let (id, awaited) = shared.peer_api.etcd_conversion_status().unzip();
-            let awaited: Vec<u64> = awaited.into_iter().flatten().map(|member| member.0).collect();
-            let converted = shared.peer_api.converted().map(|index| index.0);
-            let json = serde_json::json!({ "converted": converted, "id": id, "awaited": awaited });
-            with_cluster_id_header(shared, text_response(StatusCode::OK, JSON, json.to_string()))
-        }
-        "/raft" if request.method != Method::POST => method_not_allowed("POST"),
-        _ if path == "/raft" || path.starts_with("/raft/") => reject_etcd_peer(shared, request),
-        _ => match path.strip_prefix("/kvorum/") {
-            None => not_found("404 page not found"),
-            Some(_) if !is_get => error_response(StatusCode::BAD_REQUEST, "a stream needs HTTP/2 and a lane"),
-            Some(path) => {
-                let member = match shared.check_request(request) {
-                    Ok(member) => member.member,
-                    Err(error) => return reject_response(shared, &error),
-                };
-                conn.authenticate();
-                handle_authenticated_get(shared, member, path, request.uri.query().unwrap_or_default()).await
-            }
+        (Route::Status, _) => status_response(shared),
+        (Route::Announcement, Some(body)) => handle_announcement(shared, request, body).await,
+        (Route::Conversion, _) => conversion_response(shared),
+        (Route::Join, Some(body)) => handle_join(shared, conn, request, body).await,
+        (route, body) => match shared.authenticate(conn, request).await {
+            Ok(sender) => respond_to_member(shared, sender.member, route, &request.uri, body).await,
+            Err(error) => reject_response(shared, &error),
         },
     }
 }
 
-/// Answers an inquiry.
-pub(crate) async fn handle_peer_query(
-    shared: &Arc<TransportState>,
-    conn: &InboundConn,
-    request: &request::Parts,
-    body: Incoming,
-) -> Response<ResponseBody> {
-    if let Err(error) = shared.check_request(request) {
-        return reject_response(shared, &error);
+fn unknown_route_response(shared: &TransportState, request: &request::Parts) -> Response<ResponseBody> {
+    match request.uri.path() {
+        "/version" | "/members" => method_not_allowed("GET"),
+        "/raft" if request.method != Method::POST => method_not_allowed("POST"),
+        path if path == "/raft" || path.starts_with("/raft/") => reject_etcd_peer(shared, request),
+        _ => not_found("404 page not found"),
     }
-    conn.authenticate();
+}
+
+fn status_response(shared: &TransportState) -> Response<ResponseBody> {
+    match shared.peer_api.status() {
+        Some(json) => text_response(StatusCode::OK, JSON, json),
+        None => not_found("404 page not found"),
+    }
+}
+
+fn conversion_response(shared: &TransportState) -> Response<ResponseBody> {
+    let (id, awaited) = shared.peer_api.etcd_conversion_status().unzip();
+    let awaited: Vec<u64> = awaited.into_iter().flatten().map(|member| member.0).collect();
+    let converted = shared.peer_api.converted().map(|index| index.0);
+    let json = serde_json::json!({ "converted": converted, "id": id, "awaited": awaited });
+    with_cluster_id_header(shared, text_response(StatusCode::OK, JSON, json.to_string()))
+}
+
+async fn handle_inquiry(shared: &TransportState, body: Incoming) -> Response<ResponseBody> {
     let Ok(inquiry) = Limited::new(body, INQUIRY_BYTES_MAX).collect().await else {
         return error_response(StatusCode::BAD_REQUEST, "the body is not valid, or too long");
     };
@@ -123,10 +105,9 @@ pub(crate) async fn handle_peer_query(
     }
 }
 
-/// Passes on the status of a recovered member, and answers with this member's.
-pub(crate) async fn handle_announcement(
-    shared: &Arc<TransportState>,
-    conn: &InboundConn,
+/// Passes on the status in the body, and answers with this member's.
+async fn handle_announcement(
+    shared: &TransportState,
     request: &request::Parts,
     body: Incoming,
 ) -> Response<ResponseBody> {
@@ -134,8 +115,9 @@ pub(crate) async fn handle_announcement(
     let Some(status) = read_anonymous_body(request, body, STATUS_BYTES_MAX).await else {
         return error_response(StatusCode::BAD_REQUEST, "the body is not valid, or too long");
     };
-    shared.peer_api.receive_announcement(&status);
-    handle_get(shared, conn, request).await
+    let signature = request.uri.query().and_then(|query| query_param(query, "proof"));
+    shared.peer_api.receive_announcement(&status, signature.unwrap_or_default());
+    status_response(shared)
 }
 
 /// The body of a request whose sender need not be a member. `None` if it is too long, or comes from a browser, which
@@ -146,7 +128,7 @@ async fn read_anonymous_body(request: &request::Parts, body: Incoming, bytes_max
 }
 
 /// Answers a member that has no data.
-pub(crate) async fn handle_join(
+async fn handle_join(
     shared: &TransportState,
     conn: &InboundConn,
     request: &request::Parts,
@@ -171,9 +153,11 @@ pub(crate) async fn handle_join(
     }
 }
 
-/// An error response with the cluster id, as in etcd.
+/// An error response with the cluster id, as in etcd, and with the challenge.
 pub(crate) fn reject_response(shared: &TransportState, error: &HandshakeError) -> Response<ResponseBody> {
-    with_cluster_id_header(shared, error_response(error.status(), &error.to_string()))
+    let mut response = error_response(error.status(), &error.to_string());
+    response.headers_mut().insert(peer_headers::CHALLENGE, shared.challenge.into());
+    with_cluster_id_header(shared, response)
 }
 
 fn version_response(
@@ -182,8 +166,7 @@ fn version_response(
     request: &request::Parts,
 ) -> Response<ResponseBody> {
     let mut response = text_response(StatusCode::OK, JSON, shared.peer_api.version());
-    if peer_headers::check(request, &shared.config, |member| shared.peer_api.is_removed(member)).is_ok() {
-        conn.authenticate();
+    if shared.recognize_member(conn, request) {
         response.headers_mut().insert(peer_headers::TIME, crate::clock_probe::unix_now_ms().into());
     }
     response
@@ -199,23 +182,26 @@ pub fn members_json(members: Vec<MemberRecord>) -> String {
 fn reject_etcd_peer(shared: &TransportState, request: &request::Parts) -> Response<ResponseBody> {
     let is_foreign =
         peer_headers::cluster_id(&request.headers).is_some_and(|cluster| cluster != shared.config.cluster);
-    // Only to log the reason.
-    let _ = shared.check_request(request);
+    if let Err(error) = shared.check_headers(request) {
+        shared.log_rejection(&request.headers, &error);
+    }
     let message = if is_foreign { "cluster ID mismatch" } else { "incompatible version" };
     with_cluster_id_header(shared, error_response(StatusCode::PRECONDITION_FAILED, message))
 }
 
-async fn handle_authenticated_get(
+async fn respond_to_member(
     shared: &Arc<TransportState>,
     member: MemberId,
-    path: &str,
-    query: &str,
+    route: Route,
+    uri: &Uri,
+    body: Option<Incoming>,
 ) -> Response<ResponseBody> {
-    let mut steps = path.splitn(3, '/');
-    match (steps.next(), steps.next(), steps.next()) {
-        (Some(kind @ ("fingerprint" | "hash")), None, None) => {
-            let fingerprint = numeric_query_param(query, "index").map(Index).and_then(|index| match kind {
-                "hash" => shared.peer_api.content_hash(index),
+    let query = uri.query().unwrap_or_default();
+    match (route, body) {
+        (Route::Leases, Some(body)) => handle_inquiry(shared, body).await,
+        (Route::Fingerprint | Route::ContentHash, _) => {
+            let fingerprint = numeric_query_param(query, "index").map(Index).and_then(|index| match route {
+                Route::ContentHash => shared.peer_api.content_hash(index),
                 _ => shared.peer_api.fingerprint(index),
             });
             match fingerprint {
@@ -223,20 +209,21 @@ async fn handle_authenticated_get(
                 None => not_found("no fingerprint at this index"),
             }
         }
-        (Some("tokens"), None, None) => match shared.peer_api.token_hashes(query) {
+        (Route::Tokens, _) => match shared.peer_api.token_hashes(query) {
             Some(page) => text_response(StatusCode::OK, "application/octet-stream", page),
             None => not_found("404 page not found"),
         },
-        (Some("snapshot"), Some(id), file) => {
+        (Route::Snapshot, _) => {
             let Ok(permit) = Arc::clone(&shared.fetches).try_acquire_owned() else {
                 return error_response(
                     StatusCode::SERVICE_UNAVAILABLE,
                     "too many concurrent requests for snapshots",
                 );
             };
-            match file {
-                None => snapshot_manifest_response(shared, member, id.to_owned()).await,
-                Some(file) => {
+            let name = uri.path().strip_prefix(route.path()).unwrap_or_default();
+            match name.split_once('/') {
+                None => snapshot_manifest_response(shared, member, name.to_owned()).await,
+                Some((id, file)) => {
                     let offset = numeric_query_param(query, "offset").unwrap_or(0);
                     let (shared, id, file) = (Arc::clone(shared), id.to_owned(), file.to_owned());
                     let source = SnapshotFile { shared, member, id, file };
@@ -244,7 +231,9 @@ async fn handle_authenticated_get(
                 }
             }
         }
-        _ => not_found("404 page not found"),
+        _ => {
+            error_response(StatusCode::BAD_REQUEST, "a stream needs HTTP/2, and any other POST needs HTTP/1")
+        }
     }
 }
 
@@ -331,10 +320,13 @@ async fn send_file(
     }
 }
 
+fn query_param<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+    query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
 /// The value of a numeric query parameter.
 fn numeric_query_param(query: &str, name: &str) -> Option<u64> {
-    let value = query.split('&').filter_map(|pair| pair.split_once('=')).find(|(key, _)| *key == name);
-    value.and_then(|(_, value)| value.parse().ok())
+    query_param(query, name)?.parse().ok()
 }
 
 fn flatten_join_result<T>(outcome: Result<io::Result<T>, tokio::task::JoinError>) -> io::Result<T> {

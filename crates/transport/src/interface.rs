@@ -5,8 +5,10 @@ use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::sync::watch;
 use types::{Index, MemberId, MemberRecord};
 
+use crate::Proof;
 use crate::join::{JoinRequest, JoinResult};
 
 /// One of the two streams to a peer.
@@ -75,6 +77,13 @@ pub trait PeerApi: Send + Sync + 'static {
     /// Whether this id belongs to a removed member. Such ids are never reused.
     fn is_removed(&self, member: MemberId) -> bool;
 
+    /// Whether `proof` is by the key of `member`, or without a proof, whether that member has no key. If not, its key is fetched
+    /// again. Must not block.
+    fn authenticate(&self, member: MemberId, proof: Option<&Proof>) -> bool;
+
+    /// Changes when [`Self::authenticate`] may have another result.
+    fn key_changes(&self) -> watch::Receiver<()>;
+
     /// The rolling hash of everything applied up to `index`, if it is still available.
     fn fingerprint(&self, index: Index) -> Option<u64>;
 
@@ -97,8 +106,8 @@ pub trait PeerApi: Send + Sync + 'static {
     /// The JSON at [`crate::STATUS_PATH`].
     fn status(&self) -> Option<String>;
 
-    /// A recovered member has sent its status to [`crate::STATUS_PATH`]. Must not block.
-    fn receive_announcement(&self, status: &[u8]);
+    /// Somebody has sent this status to [`crate::STATUS_PATH`], perhaps with a signature. Must not block.
+    fn receive_announcement(&self, status: &[u8], signature: &str);
 
     /// What this member tells the other end of each stream. It must fit into a header.
     fn handshake(&self) -> Option<String>;
@@ -111,7 +120,7 @@ pub trait PeerApi: Send + Sync + 'static {
         handshake: Option<&str>,
     ) -> Result<(), Box<dyn std::error::Error>>;
 
-    /// A stream with this handshake was refused, because `peer` is a removed member.
+    /// A stream with this handshake was refused, because `peer`, which has proven its key, is a removed member.
     fn removed_peer_connected(&self, peer: MemberId, handshake: &str);
 
     /// Adds a member without data. Nothing but the connection proves who asks. `None` if that is not enabled.

@@ -6,10 +6,8 @@ use serde::{Deserialize, Serialize};
 use tls::Client;
 use types::{ClusterId, MemberId, MemberRecord};
 
+use crate::Route;
 use crate::fetch::{FetchError, MemberJson, request_url};
-
-/// The path to which a [`JoinRequest`] is posted.
-pub(crate) const JOIN_PATH: &str = "/kvorum/join";
 
 /// Who wants to join.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +42,7 @@ impl JoinRequest {
         time_max: Duration,
     ) -> Result<(ClusterId, MemberId, Vec<MemberRecord>), FetchError> {
         let body = serde_json::to_vec(self)?.into();
-        let response = request_url(url, JOIN_PATH, Some(body), tls, time_max).await?;
+        let response = request_url(url, Route::Join.path(), Some(body), tls, time_max).await?;
         let Some(cluster) = response.cluster.filter(|_| response.status == http::StatusCode::OK) else {
             return Err(response.to_refusal());
         };

@@ -2,12 +2,13 @@
 //!
 //! Each member opens one HTTP/2 connection per [`Channel`] to every other member, and sends frames only on these. So large
 //! messages do not delay urgent ones. Frames are sent and received in batches. This crate checks which members may
-//! connect ([`Config`], cluster and member ids), and never interprets the payload.
+//! connect (ids, and a [`Proof`] of their key), and never interprets the payload.
 //!
 //! INVARIANT: the frames of a channel arrive in the order in which they were sent. If some are lost, the sender is
 //! notified by [`Inbox::unreachable`].
 //! INVARIANT: a slow peer never blocks the sender. Frames that do not fit into its queue are dropped.
 
+mod authentication;
 mod clock_probe;
 mod config;
 mod fetch;
@@ -20,10 +21,12 @@ mod peer_headers;
 mod pool;
 mod port;
 mod progress;
+mod proof;
 mod queue;
 mod receiver;
 mod remote_peer;
 mod response_body;
+mod route;
 mod sender;
 mod state;
 mod transport;
@@ -36,9 +39,11 @@ pub use fetch::{
     DialFailure, FetchError, FullResponse, MemberList, Response, get_members, get_url, post_url,
 };
 pub use frame::{FRAME_BYTES_MAX, FrameDecoder, FrameEncoder, FrameError};
-pub use handlers::{CONVERSION_PATH, INQUIRY_BYTES_MAX, RouteResponse, STATUS_PATH, members_json};
+pub use handlers::{INQUIRY_BYTES_MAX, RouteResponse, members_json};
 pub use interface::{Channel, Inbox, InquiryFuture, Peer, PeerApi, PeerHealth};
 pub use join::{JoinRequest, JoinResult};
 pub use peer_conn::{AddressError, set_local_address};
 pub use peer_headers::HandshakeError;
+pub use proof::{PROOF_LEVEL, PeerKey, Proof, PublicKey, Statement};
+pub use route::{CONVERSION_PATH, Route, STATUS_PATH};
 pub use transport::Transport;

@@ -9,7 +9,7 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{StatusCode, request};
 use types::{ClusterId, HistoryState, MemberId};
 
-use crate::{Config, PeerApi};
+use crate::{Config, PeerApi, Statement};
 
 pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const SENDER: HeaderName = HeaderName::from_static("x-server-from");
@@ -24,6 +24,10 @@ const LEVEL: HeaderName = HeaderName::from_static("x-kvorum-level");
 pub(crate) const RESTORE_HASH: HeaderName = HeaderName::from_static("x-kvorum-restore-hash");
 const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
 const HANDSHAKE: HeaderName = HeaderName::from_static("x-kvorum-handshake");
+/// In refusals: the number that a member has to sign for this process.
+pub(crate) const CHALLENGE: HeaderName = HeaderName::from_static("x-kvorum-challenge");
+/// That number, a colon, and the signature.
+pub(crate) const PROOF: HeaderName = HeaderName::from_static("x-kvorum-proof");
 
 /// The version of the stream format.
 const PROTOCOL_VERSION: &str = "1";
@@ -68,6 +72,15 @@ pub enum HandshakeError {
     /// The id of the sender is missing or invalid.
     #[error("the request does not name its sender")]
     Nameless,
+    /// The proof is meant for another process. The sender repeats the request with a new one.
+    #[error("the request does not answer the challenge of this process")]
+    OldChallenge,
+    /// The sender has not proven the key that this member knows for its id.
+    #[error(
+        "the request does not prove that it comes from member {0}. If it does, check that this member reaches that one at its peer URL, \
+         and that its --initial-cluster has the current members"
+    )]
+    Unproven(MemberId),
     /// The sender is too old or too new.
     #[error(
         "request version incompatible (server {server}, minimum {least}; protocol {form}, here {PROTOCOL_VERSION})"
@@ -88,6 +101,8 @@ impl HandshakeError {
         match self {
             Self::Removed => StatusCode::GONE,
             Self::Nameless => StatusCode::BAD_REQUEST,
+            Self::OldChallenge => StatusCode::UNAUTHORIZED,
+            Self::Unproven(_) => StatusCode::FORBIDDEN,
             _ => StatusCode::PRECONDITION_FAILED,
         }
     }
@@ -111,7 +126,28 @@ pub(crate) fn build(config: &Config, receiver: MemberId) -> HeaderMap {
     ])
 }
 
-/// Verifies a request. `is_removed` tells whether an id belongs to a removed member.
+/// The value of [`PROOF`] for the process of `receiver` that has this challenge.
+pub(crate) fn build_proof(config: &Config, receiver: MemberId, challenge: u64) -> HeaderValue {
+    let statement =
+        Statement::Request { cluster: config.cluster, sender: config.member, receiver, challenge };
+    format!("{challenge}:{}", config.key.sign(statement)).try_into().expect("digits are printable")
+}
+
+/// The challenge and the signature in a request.
+pub(crate) fn proof(headers: &HeaderMap) -> Option<(u64, &str)> {
+    let (challenge, signature) = headers.get(&PROOF)?.to_str().ok()?.split_once(':')?;
+    Some((challenge.parse().ok()?, signature))
+}
+
+/// The challenge in a response, if that comes from the member that was meant. A removed member answers it too, so that its
+/// handshake is believed.
+pub(crate) fn challenge(status: StatusCode, headers: &HeaderMap) -> Option<u64> {
+    let header =
+        headers.get(&CHALLENGE).filter(|_| matches!(status, StatusCode::UNAUTHORIZED | StatusCode::GONE));
+    header?.to_str().ok()?.parse().ok()
+}
+
+/// Checks the versions and the ids in a request. `is_removed` tells whether an id belongs to a removed member.
 pub(crate) fn check(
     request: &request::Parts,
     config: &Config,
@@ -132,8 +168,7 @@ pub(crate) fn check(
     if header(&CLUSTER) != config.cluster.to_string() {
         return Err(HandshakeError::Cluster { got: header(&CLUSTER).to_owned(), want: config.cluster });
     }
-    let member = u64::from_str_radix(header(&SENDER), 16).map_err(|_| HandshakeError::Nameless)?;
-    let member = MemberId(member);
+    let member = sender_id(&request.headers).ok_or(HandshakeError::Nameless)?;
     if is_removed(member) {
         return Err(HandshakeError::Removed);
     }
@@ -186,7 +221,7 @@ pub(crate) fn handshake_header(api: &dyn PeerApi) -> Option<(HeaderName, HeaderV
     Some((HANDSHAKE, api.handshake()?.try_into().ok()?))
 }
 
-fn handshake(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn handshake(headers: &HeaderMap) -> Option<&str> {
     headers.get(&HANDSHAKE)?.to_str().ok()
 }
 
@@ -200,15 +235,6 @@ pub(crate) fn check_handshake(
     api.admit_stream(peer, PeerHistory::from_headers(headers).0, handshake(headers)).map_err(|why| {
         HandshakeError::Cluster { got: format!("{}, but {why},", config.cluster), want: config.cluster }
     })
-}
-
-/// Tells the member about a stream from a removed one.
-pub(crate) fn report_removed_sender(headers: &HeaderMap, api: &dyn PeerApi) {
-    if let (Ok(peer), Some(handshake)) =
-        (u64::from_str_radix(&unverified_sender_id(headers), 16), handshake(headers))
-    {
-        api.removed_peer_connected(MemberId(peer), handshake);
-    }
 }
 
 /// The history of the other end of a stream, for as long as it may still turn out to conflict with this member's.
@@ -236,7 +262,12 @@ impl PeerHistory {
     }
 }
 
-/// The id that the sender claims to have, for the log.
+/// The id that the sender claims to have.
+pub(crate) fn sender_id(headers: &HeaderMap) -> Option<MemberId> {
+    u64::from_str_radix(headers.get(&SENDER)?.to_str().ok()?.trim(), 16).ok().map(MemberId)
+}
+
+/// The same as text, for the log.
 pub(crate) fn unverified_sender_id(headers: &HeaderMap) -> String {
     headers.get(&SENDER).and_then(|id| id.to_str().ok()).unwrap_or("unknown").chars().take(16).collect()
 }

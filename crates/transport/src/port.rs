@@ -7,22 +7,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use hyper::Request;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, HeaderValue};
+use hyper::header::{CONNECTION, HeaderMap, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tls::{AcceptedSocket, Listener, PortKind, Server};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use types::MemberId;
 
 use crate::peer_conn::{ByteCounters, PeerConn};
 use crate::response_body::WRITE_TIMEOUT;
 use crate::state::TransportState;
-use crate::{handlers, receiver};
+use crate::{handlers, peer_headers, receiver};
 
 /// Maximum number of connections that are not yet authenticated as a member's. Further ones wait to be accepted, and
 /// are closed if TLS is used.
@@ -40,14 +42,26 @@ pub(crate) struct InboundConn {
     /// Its slot among the unauthenticated connections.
     slot: Mutex<Option<OwnedSemaphorePermit>>,
     is_member: AtomicBool,
+    /// The last proof that was verified. It is still compared in each request, because a proxy may share the connection.
+    proof: Mutex<Option<(MemberId, HeaderValue)>>,
     /// Whether it has asked to join. The leader works on one such request at a time, and refuses the others at once.
     pub(crate) is_joining: AtomicBool,
     pub(crate) stop: CancellationToken,
 }
 
 impl InboundConn {
-    /// The connection is authenticated as a member's, and releases its slot.
-    pub(crate) fn authenticate(&self) {
+    /// Whether a request of `member` with the same proof was accepted before.
+    pub(crate) fn has_proven(&self, member: MemberId, headers: &HeaderMap) -> bool {
+        let proven = self.proof.lock();
+        proven.as_ref().zip(headers.get(peer_headers::PROOF)).is_some_and(|((id, known), proof)| {
+            *id == member && verify_slices_are_equal(known.as_bytes(), proof.as_bytes()).is_ok()
+        })
+    }
+
+    /// A request of `member` with these headers was accepted, so the connection releases its slot.
+    pub(crate) fn authenticate(&self, member: MemberId, headers: &HeaderMap) {
+        let proof = headers.get(peer_headers::PROOF).filter(|_| peer_headers::proof(headers).is_some());
+        *self.proof.lock() = proof.map(|proof| (member, proof.clone()));
         self.is_member.store(true, Ordering::Relaxed);
         drop(self.slot.lock().take());
     }
@@ -91,6 +105,7 @@ async fn accept_connection(shared: Arc<TransportState>, socket: AcceptedSocket, 
             let conn = Arc::new(InboundConn {
                 slot: Mutex::new(Some(slot)),
                 is_member: AtomicBool::new(false),
+                proof: Mutex::default(),
                 is_joining: AtomicBool::new(false),
                 stop: shared.stop.child_token(),
             });
@@ -120,16 +135,9 @@ async fn serve_http1(shared: &Arc<TransportState>, stream: PeerConn, conn: &Arc<
     let service = service_fn(|request: Request<Incoming>| async {
         let checked = cors::check_internal_port(&request);
         let (parts, body) = request.into_parts();
-        let mut response = if let Err(error) = checked {
-            handlers::error_response(error.status(), &error.to_string())
-        } else if parts.method == Method::POST && parts.uri.path() == handlers::INQUIRY_PATH {
-            handlers::handle_peer_query(shared, conn, &parts, body).await
-        } else if parts.method == Method::POST && parts.uri.path() == crate::STATUS_PATH {
-            handlers::handle_announcement(shared, conn, &parts, body).await
-        } else if parts.method == Method::POST && parts.uri.path() == crate::join::JOIN_PATH {
-            handlers::handle_join(shared, conn, &parts, body).await
-        } else {
-            handlers::handle_get(shared, conn, &parts).await
+        let mut response = match checked {
+            Ok(()) => handlers::respond(shared, conn, &parts, Some(body)).await,
+            Err(error) => handlers::error_response(error.status(), &error.to_string()),
         };
         if !conn.is_member.load(Ordering::Relaxed) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

@@ -16,17 +16,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::server::{self, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
-use http::{Method, Request, Response};
+use http::{Request, Response, request};
+use stdx::BoxFuture;
 use tokio::time::sleep;
 
 use crate::frame::FrameDecoder;
 use crate::peer_conn::{ByteCounters, PeerConn};
-use crate::peer_headers::{self, PeerHistory, PeerIdentity};
+use crate::peer_headers::{self, HandshakeError, PeerHistory, PeerIdentity};
 use crate::port::InboundConn;
 use crate::progress::{ProgressInterval, ProgressWriter};
 use crate::remote_peer::RemotePeer;
 use crate::state::TransportState;
-use crate::{Channel, handlers, response_body};
+use crate::{Channel, Route, handlers, response_body};
 
 /// The HTTP/2 flow control window, in bytes.
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -60,6 +61,7 @@ pub(crate) async fn serve_http2_connection(
                 counters,
                 progress_interval,
                 connection,
+                opening: None,
                 stream: None,
                 ready: Vec::new(),
             };
@@ -94,14 +96,31 @@ struct Http2Receiver<'a> {
     counters: Arc<ByteCounters>,
     progress_interval: ProgressInterval,
     connection: server::Connection<ProgressWriter<PeerConn>, Bytes>,
+    /// The request for a stream, while its sender is authenticated.
+    opening: Option<BoxFuture<'a, StreamRequest>>,
     stream: Option<InboundStream<'a>>,
     ready: Vec<Bytes>,
+}
+
+struct StreamRequest {
+    sender: Result<PeerIdentity, HandshakeError>,
+    channel: Channel,
+    parts: request::Parts,
+    body: RecvStream,
+    respond: SendResponse<Bytes>,
 }
 
 impl Http2Receiver<'_> {
     /// Does everything that is possible now. Ready when the connection has ended.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let ended = loop {
+            // Before the connection is polled, which sends the response.
+            if let Some(Poll::Ready(request)) =
+                self.opening.as_mut().map(|opening| opening.as_mut().poll(context))
+            {
+                self.opening = None;
+                self.open_stream(request);
+            }
             match self.connection.poll_accept(context) {
                 Poll::Ready(Some(Ok((request, respond)))) => self.handle_request(request, respond),
                 Poll::Ready(Some(Err(_)) | None) => break true,
@@ -114,22 +133,30 @@ impl Http2Receiver<'_> {
         if ended || over { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    fn handle_request(&mut self, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
-        let channel = match (request.method(), request.uri().path()) {
-            (&Method::POST, "/kvorum/stream/vital") => Channel::Vital,
-            (&Method::POST, "/kvorum/stream/bulk") => Channel::Bulk,
+    fn handle_request(&mut self, request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
+        let (parts, body) = request.into_parts();
+        let (shared, conn) = (Arc::clone(self.shared), Arc::clone(self.conn));
+        match Route::find(&parts.method, parts.uri.path()) {
+            Some(Route::Stream(_)) if self.opening.is_some() || self.stream.is_some() => {
+                respond.send_reset(Reason::REFUSED_STREAM);
+            }
+            Some(Route::Stream(channel)) => {
+                self.opening = Some(Box::pin(async move {
+                    let sender = shared.authenticate_stream(&conn, &parts).await;
+                    StreamRequest { sender, channel, parts, body, respond }
+                }));
+            }
             _ => {
-                let (shared, conn) = (Arc::clone(self.shared), Arc::clone(self.conn));
-                let (parts, _) = request.into_parts();
                 let task = async move {
-                    let response = handlers::handle_get(&shared, &conn, &parts).await;
-                    conn.stop.run_until_cancelled(response_body::send(response, respond)).await;
+                    let answer = async {
+                        response_body::send(handlers::respond(&shared, &conn, &parts, None).await, respond)
+                            .await;
+                    };
+                    conn.stop.run_until_cancelled(answer).await;
                 };
                 self.shared.tasks.spawn_on(task, &self.shared.handle);
-                return;
             }
-        };
-        self.open_stream(request, respond, channel);
+        }
     }
 
     fn close_when_silent(&mut self) {
@@ -144,23 +171,15 @@ impl Http2Receiver<'_> {
         self.shared.tasks.spawn_on(task, &self.shared.handle);
     }
 
-    fn open_stream(
-        &mut self,
-        request: Request<RecvStream>,
-        mut respond: SendResponse<Bytes>,
-        channel: Channel,
-    ) {
-        let (parts, body) = request.into_parts();
-        let sender = match self.shared.check_stream_request(&parts) {
-            Ok(sender) if self.stream.is_none() => sender,
-            Ok(_) => return respond.send_reset(Reason::REFUSED_STREAM),
+    fn open_stream(&mut self, StreamRequest { sender, channel, parts, body, mut respond }: StreamRequest) {
+        let sender = match sender {
+            Ok(sender) => sender,
             Err(error) => {
                 let response = handlers::reject_response(self.shared, &error);
                 self.shared.tasks.spawn_on(response_body::send(response, respond), &self.shared.handle);
                 return;
             }
         };
-        self.conn.authenticate();
         self.close_when_silent();
         // On the vital channel, a message that is seconds late is of no use.
         if channel == Channel::Bulk {

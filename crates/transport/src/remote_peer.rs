@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use http::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -11,7 +12,7 @@ use types::MemberId;
 
 use crate::pool::ConnectionPool;
 use crate::queue::SendQueue;
-use crate::{Channel, Config, PeerHealth};
+use crate::{Channel, Config, PeerHealth, peer_headers};
 
 /// A peer. It exists as long as its sender tasks run.
 #[derive(Debug)]
@@ -22,6 +23,8 @@ pub(crate) struct RemotePeer {
     reported: Mutex<Vec<String>>,
     /// The URL of the last stream.
     working_url: Mutex<Option<String>>,
+    /// The answer to its last challenge.
+    proof: Mutex<HeaderValue>,
     admission: watch::Sender<Admission>,
     vital: SendQueue,
     bulk: SendQueue,
@@ -71,6 +74,7 @@ impl RemotePeer {
             urls: Mutex::new(urls.into()),
             reported: Mutex::default(),
             working_url: Mutex::default(),
+            proof: Mutex::new(HeaderValue::from_static("0:")),
             admission: watch::Sender::default(),
             vital: SendQueue::new(config.queue_bytes_max),
             bulk: SendQueue::new(config.queue_bytes_max),
@@ -100,6 +104,17 @@ impl RemotePeer {
         let working = self.working_url.lock();
         urls.sort_by_key(|url| Some(url) != working.as_ref());
         urls
+    }
+
+    pub(crate) fn proof(&self) -> HeaderValue {
+        self.proof.lock().clone()
+    }
+
+    /// Signs the challenge in a refusal, if there is one, for all later requests.
+    pub(crate) fn answer_challenge(&self, config: &Config, challenge: Option<u64>) {
+        if let Some(challenge) = challenge {
+            *self.proof.lock() = peer_headers::build_proof(config, self.id, challenge);
+        }
     }
 
     /// The peer has connected, and reports these URLs.

@@ -26,7 +26,7 @@ use crate::peer_headers::PeerHistory;
 use crate::progress::UserTimeout;
 use crate::remote_peer::RemotePeer;
 use crate::state::TransportState;
-use crate::{Channel, peer_headers};
+use crate::{Channel, Route, peer_headers};
 
 /// Maximum size of the frames that are passed to HTTP/2 at once, in bytes.
 const BATCH_BYTES_MAX: usize = 256 << 10;
@@ -192,13 +192,20 @@ impl<'a> OutboundStream<'a> {
         builder.max_send_buffer_size(SEND_BUFFER_BYTES_MAX).enable_push(false);
         let (mut requests, mut connection) = builder.handshake(conn).await.map_err(broken)?;
         let pings = connection.ping_pong().expect("called only once");
-        let (response, body) = requests
-            .send_request(build_stream_request(shared, peer, channel, address), false)
-            .map_err(broken)?;
-        let response = tokio::select! {
-            response = response => response.map_err(broken)?,
-            ended = &mut connection => return Err(ended.err().map_or_else(
-                || StreamError::Other(format!("{url} closed the connection")), broken)),
+        let mut is_repeated = false;
+        let (response, body) = loop {
+            let (response, body) = requests
+                .send_request(build_stream_request(shared, peer, channel, address), false)
+                .map_err(broken)?;
+            let response = tokio::select! {
+                response = response => response.map_err(broken)?,
+                ended = &mut connection => return Err(ended.err().map_or_else(
+                    || StreamError::Other(format!("{url} closed the connection")), broken)),
+            };
+            peer.answer_challenge(config, peer_headers::challenge(response.status(), response.headers()));
+            if response.status() != StatusCode::UNAUTHORIZED || std::mem::replace(&mut is_repeated, true) {
+                break (response, body);
+            }
         };
         let (head, mut response) = response.into_parts();
         let (status, mut history) = (head.status, PeerHistory::from_headers(&head.headers));
@@ -309,15 +316,11 @@ fn build_stream_request(
     channel: Channel,
     address: &Address,
 ) -> Request<()> {
-    let path = match channel {
-        Channel::Vital => "vital",
-        Channel::Bulk => "bulk",
-    };
-    let uri = format!("{}://{}/kvorum/stream/{path}", address.scheme(), address.authority);
+    let uri = format!("{}://{}{}", address.scheme(), address.authority, Route::Stream(channel).path());
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
     *request.uri_mut() = uri.parse().expect("the authority was parsed before");
-    *request.headers_mut() = shared.request_headers(peer.id);
+    *request.headers_mut() = shared.request_headers(peer);
     request.headers_mut().extend(peer_headers::handshake_header(&*shared.peer_api));
     request
 }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use http::request;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -12,15 +11,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use types::MemberId;
 
-use crate::peer_headers::{self, HandshakeError, PeerHistory, PeerIdentity};
+use crate::peer_headers::{self, PeerIdentity};
 use crate::remote_peer::RemotePeer;
 use crate::{Channel, Config, Inbox, PeerApi, clock_probe, sender};
 
 /// Maximum number of peers that are not in the configured list. A member may learn of a new one from its connection
 /// first.
 const UNLISTED_MAX: usize = 8;
-/// Maximum number of rejected senders that are tracked for the log.
-const REFUSED_MAX: usize = 64;
 /// Maximum number of concurrent requests for snapshots.
 const FETCHES_MAX: usize = 8;
 
@@ -34,7 +31,9 @@ pub(crate) struct TransportState {
     inbound: Mutex<BTreeMap<(MemberId, Channel), InboundStreamHandle>>,
     inbound_serial: AtomicU64,
     /// Rejected senders and the reason, which is logged when it changes.
-    refused: Mutex<BTreeMap<String, String>>,
+    pub(crate) refused: Mutex<BTreeMap<String, String>>,
+    /// What a peer has to sign for this process. It is never zero, which stands for a challenge that is not known.
+    pub(crate) challenge: u64,
     pub(crate) fetches: Arc<Semaphore>,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
@@ -63,6 +62,7 @@ impl TransportState {
             inbound: Mutex::default(),
             inbound_serial: AtomicU64::new(0),
             refused: Mutex::default(),
+            challenge: rand::random_range(1..=u64::MAX),
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -171,8 +171,9 @@ impl TransportState {
     }
 
     /// The headers for a request to `receiver`.
-    pub(crate) fn request_headers(&self, receiver: MemberId) -> http::HeaderMap {
-        let mut headers = peer_headers::build(&self.config, receiver);
+    pub(crate) fn request_headers(&self, receiver: &RemotePeer) -> http::HeaderMap {
+        let mut headers = peer_headers::build(&self.config, receiver.id);
+        headers.insert(peer_headers::PROOF, receiver.proof());
         // The log may have changed them since the start.
         let own = self.peer_api.members().into_iter().find(|member| member.id == self.config.member);
         headers.extend(
@@ -181,55 +182,5 @@ impl TransportState {
         headers.extend(self.peer_api.restore_hash().map(|hash| (peer_headers::RESTORE_HASH, hash.into())));
         headers.extend(peer_headers::history_header(&*self.peer_api));
         headers
-    }
-
-    /// Verifies a request. Logs the reason if it is rejected.
-    pub(crate) fn check_request(&self, request: &request::Parts) -> Result<PeerIdentity, HandshakeError> {
-        self.check_request_and(request, |_| Ok(()))
-    }
-
-    /// Like [`Self::check_request`], for one that opens a stream.
-    pub(crate) fn check_stream_request(
-        &self,
-        request: &request::Parts,
-    ) -> Result<PeerIdentity, HandshakeError> {
-        let (headers, api) = (&request.headers, &*self.peer_api);
-        let checked = self.check_request_and(request, |peer| {
-            peer_headers::check_handshake(headers, peer, &self.config, api)
-        });
-        if checked == Err(HandshakeError::Removed) {
-            peer_headers::report_removed_sender(headers, api);
-        }
-        checked
-    }
-
-    fn check_request_and(
-        &self,
-        request: &request::Parts,
-        last_check: impl FnOnce(MemberId) -> Result<(), HandshakeError>,
-    ) -> Result<PeerIdentity, HandshakeError> {
-        let checked = peer_headers::check(request, &self.config, |member| self.peer_api.is_removed(member));
-        let level =
-            peer_headers::check_cluster_level_supported(&request.headers, self.peer_api.cluster_level());
-        let data =
-            peer_headers::check_restore_hash(&request.headers, &self.config, self.peer_api.restore_hash());
-        let history = PeerHistory::from_headers(&request.headers).check(&self.config, &*self.peer_api);
-        let checked = checked.and_then(|identity| {
-            level.and(data).and(history).and_then(|()| last_check(identity.member)).map(|()| identity)
-        });
-        if let Err(error) = &checked {
-            let (who, why) = (peer_headers::unverified_sender_id(&request.headers), error.to_string());
-            let mut refused = self.refused.lock();
-            // So many senders are not a configuration mistake, and must not flood the log.
-            let is_tracked = refused.len() < REFUSED_MAX || refused.contains_key(&who);
-            if is_tracked && refused.insert(who.clone(), why.clone()).as_ref() != Some(&why) {
-                drop(refused);
-                tracing::warn!(
-                    { "local-member-id" } = %self.config.member, { "remote-peer-id" } = who, error = why,
-                    "rejected a request from a peer"
-                );
-            }
-        }
-        checked
     }
 }

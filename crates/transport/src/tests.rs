@@ -14,23 +14,29 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord};
 
 use crate::peer_conn::{Address, ByteCounters, PeerConn};
 use crate::{
-    Channel, Config, FetchError, Inbox, InquiryFuture, JoinRequest, JoinResult, Peer, PeerApi, Transport,
-    get_members, get_url, peer_headers,
+    Channel, Config, FetchError, Inbox, InquiryFuture, JoinRequest, JoinResult, Peer, PeerApi, PeerKey,
+    Proof, Transport, get_members, get_url, peer_headers,
 };
 
 /// Time limit for a condition, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+fn key_of(member: MemberId) -> PeerKey {
+    PeerKey::from_seed(&[member.0 as u8; 32])
+}
+
 pub(crate) fn config(member: u64) -> Config {
     Config {
         cluster: ClusterId(0xabc),
         member: MemberId(member),
+        key: key_of(MemberId(member)),
         version: "3.5.0".to_owned(),
         peer_urls: Vec::new(),
         heartbeat: Duration::from_millis(20),
@@ -51,6 +57,10 @@ struct RecordingInbox {
     removed: Mutex<Vec<MemberId>>,
     file: Mutex<Bytes>,
     history: Mutex<Option<HistoryState>>,
+    /// The members whose keys are not pinned.
+    unknown: Mutex<Vec<MemberId>>,
+    key_changes: watch::Sender<()>,
+    proofs: AtomicUsize,
 }
 
 impl RecordingInbox {
@@ -107,6 +117,16 @@ impl PeerApi for RecordingInbox {
 
     fn is_removed(&self, member: MemberId) -> bool {
         self.removed.lock().contains(&member)
+    }
+
+    fn authenticate(&self, member: MemberId, proof: Option<&Proof>) -> bool {
+        self.proofs.fetch_add(1, Ordering::Relaxed);
+        !self.unknown.lock().contains(&member)
+            && proof.is_none_or(|proof| proof.is_signed_by(&key_of(member).public()))
+    }
+
+    fn key_changes(&self) -> watch::Receiver<()> {
+        self.key_changes.subscribe()
     }
 
     fn history(&self) -> Option<HistoryState> {
@@ -177,7 +197,7 @@ impl PeerApi for RecordingInbox {
         None
     }
 
-    fn receive_announcement(&self, _: &[u8]) {}
+    fn receive_announcement(&self, _: &[u8], _: &str) {}
 
     fn handshake(&self) -> Option<String> {
         None
@@ -427,6 +447,40 @@ async fn removed_member_is_notified_and_disconnected() {
     wait_until("it hears of it", || b.recorder.removed_by.lock().contains(&MemberId(1))).await;
     assert!(!a.send(2, Channel::Vital, "x"));
     wait_until("it is cut off", || !b.send(1, Channel::Vital, "x")).await;
+}
+
+#[tokio::test]
+async fn sender_with_another_key_is_refused_and_not_told_that_it_is_removed() {
+    let (a, b) = connected_pair().await;
+    let other = Node::start(Config { key: key_of(MemberId(9)), ..config(1) }).await;
+    other.set_peers(&[(2, &b.url)]);
+    assert_eq!(other.transport.wait_for_stream(MemberId(2)).await, None);
+    let refused = other.transport.query_peer(MemberId(2), Bytes::from_static(b"echo x")).await;
+    assert!(matches!(refused, Err(FetchError::Refused { status: 403, .. })), "{refused:?}");
+    assert_eq!(*other.recorder.removed_by.lock(), []);
+    assert_eq!(a.transport.peers()[0].losses, 0, "the stream of the real member stays open");
+}
+
+#[tokio::test]
+async fn stream_opens_when_the_key_of_its_sender_is_pinned() {
+    let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
+    b.recorder.unknown.lock().push(MemberId(1));
+    a.set_peers(&[(2, &b.url)]);
+    wait_until("both streams wait", || b.recorder.proofs.load(Ordering::Relaxed) >= 2).await;
+    assert!(!a.is_connected(2));
+    b.recorder.unknown.lock().clear();
+    b.recorder.key_changes.send_replace(());
+    a.wait_connected(2).await;
+}
+
+#[tokio::test]
+async fn proof_is_verified_once_for_a_connection_and_not_for_each_request() {
+    const REQUESTS: usize = 100;
+    let (a, b) = connected_pair().await;
+    for _ in 0..REQUESTS {
+        a.transport.query_peer(MemberId(2), Bytes::from_static(b"echo x")).await.expect("an answer");
+    }
+    assert!(b.recorder.proofs.load(Ordering::Relaxed) < REQUESTS / 4);
 }
 
 #[tokio::test]

@@ -11,9 +11,9 @@ use types::MemberId;
 
 use crate::config::{REQUEST_ROUND_TRIPS, transfer_time_max};
 use crate::fetch::{self, FetchError, Response};
-use crate::handlers::{INQUIRY_BYTES_MAX, INQUIRY_PATH};
+use crate::handlers::INQUIRY_BYTES_MAX;
 use crate::state::TransportState;
-use crate::{Channel, Config, Inbox, Peer, PeerApi, PeerHealth, port};
+use crate::{Channel, Config, Inbox, Peer, PeerApi, PeerHealth, Route, port};
 
 /// The streams to and from the other members.
 pub struct Transport {
@@ -110,7 +110,7 @@ impl Transport {
         // The answer is about as long as the inquiry.
         let transfer_time = transfer_time_max(2 * inquiry.len());
         let request = async {
-            fetch::request_peer(&self.shared, &remote, INQUIRY_PATH, Some(inquiry))
+            fetch::request_peer(&self.shared, &remote, Route::Leases.path(), Some(inquiry))
                 .await?
                 .read_to_end(INQUIRY_BYTES_MAX)
                 .await

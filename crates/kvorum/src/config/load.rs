@@ -46,6 +46,8 @@ impl Config {
             bitnami::ignored_settings(&config.data_dir, bitnami::DATA_DIR.as_ref(), environment);
         discovery::read_settings(settings, &mut config.startup)?;
         config.server.auth.initial_root_password = root_password::read(settings);
+        config.server.auth.requires_certificates =
+            config.client_security.requires_certificates(&config.listen_client_urls);
         if config.startup.rejoins {
             config.check_rejoin()?;
         }
@@ -64,7 +66,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Whether others than members can use the peer port, by the files as they are now.
+    /// Whether others than members can connect to the peer port, by the files as they are now.
     pub(crate) fn is_peer_port_open(&self) -> bool {
         !self.peer_network_trusted
             && !self.peer_security.excludes_clients(&self.listen_peer_urls, &self.client_security)
@@ -74,7 +76,7 @@ impl Config {
     pub(crate) fn peer_port_warning(&self) -> Option<&'static str> {
         let has_tls = self.listen_peer_urls.iter().any(|url| url.scheme().is_tls());
         (has_tls && self.is_peer_port_open()).then_some(
-            "the peer port may accept clients, who can then act as members: use only https there, with --peer-trusted-ca-file and \
+            "the peer port may accept clients, who can then occupy its connections: use only https there, with --peer-trusted-ca-file and \
              --peer-cert-allowed-cn",
         )
     }

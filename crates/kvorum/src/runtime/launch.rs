@@ -326,6 +326,7 @@ fn initial_cluster(config: &Config, mode: StartMode, params: &BootstrapParams) -
         member: initial.member,
         members: initial.members,
         listed_members,
+        listed_urls: lifecycle::listed_urls(params),
         bootstrap_names,
     }
 }

@@ -185,18 +185,21 @@ fn check_identity(own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
 
 /// Objects if the member has bootstrapped a cluster of its own, because the one that had grown out of it did not reach it in time.
 fn check_emptied(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
+    (peers.statuses().any(|(_, peer)| shows_emptied(own, peer)) && !flags.is_overruled)
+        .then_some(Decision::Refuse(RefuseReason::Fenced(Verdict::LostData)))
+}
+
+/// Whether `peer` serves a cluster that knows this sole member by another directory.
+pub(crate) fn shows_emptied(own: &MemberStatus, peer: &MemberStatus) -> bool {
     let has_always_been_alone = own.members.len() == 1 && own.records().directories.len() == 1;
     let is_bootstrapped = !own.is_restored() && own.parent.is_none();
-    let knows_other_directory = |peer: &MemberStatus| {
-        peer.cluster == own.cluster
-            && peer.member != own.member
-            && peer.has_leader()
-            && own.members.iter().any(|sole| peer.member_at(&sole.peer_urls).is_some())
-            && peer.directory_of(own.member).is_some_and(|id| Some(id) != own.directory_of(own.member))
-    };
-    let is_known = peers.statuses().any(|(_, peer)| knows_other_directory(peer));
-    (has_always_been_alone && is_bootstrapped && is_known && !flags.is_overruled)
-        .then_some(Decision::Refuse(RefuseReason::Fenced(Verdict::LostData)))
+    has_always_been_alone
+        && is_bootstrapped
+        && peer.cluster == own.cluster
+        && peer.member != own.member
+        && peer.has_leader()
+        && own.members.iter().any(|sole| peer.member_at(&sole.peer_urls).is_some())
+        && peer.directory_of(own.member).is_some_and(|id| Some(id) != own.directory_of(own.member))
 }
 
 fn has_removed(own: &MemberStatus, answer: &Answer, peer: &MemberStatus) -> bool {

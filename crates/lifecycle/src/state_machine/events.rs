@@ -43,6 +43,9 @@ pub struct Observation {
     pub site: Option<MemberSite>,
     /// Whether the level of its cluster can record that.
     pub has_sites_level: bool,
+    /// Whether only members reach its peer port, or its clients need no password or certificate. A sole member that has lost its
+    /// data knows no URL and no key of its cluster, so only then can that cluster tell it to stop.
+    pub trusts_unknown_peers: bool,
 }
 
 /// What has happened. Only a tick and a survey lead to actions, so any thread can report the others.
@@ -54,8 +57,10 @@ pub enum RunEvent {
     RemovalReported(MemberId),
     /// A removed member has tried to open a stream.
     RemovedPeerConnected(MemberId, Handshake),
-    /// Another process has announced its status, or has answered an announcement.
-    Announcement(Box<MemberStatus>),
+    /// Another process has answered an announcement.
+    AnnouncementAnswered(Box<MemberStatus>),
+    /// The outcome of [`RunAction::CheckAnnouncements`].
+    AnnouncementsChecked(Vec<Answer>),
     /// The result of [`super::Running::unsaved_records`] is stored.
     RecordsSaved(PeerRecords),
     /// The outcome of [`RunAction::ConfirmQuorum`].
@@ -79,6 +84,8 @@ pub enum RunAction {
     Ask(Vec<String>),
     /// Send the member's status to these URLs from now on, and to no others.
     Announce(Vec<String>),
+    /// Ask these URLs once.
+    CheckAnnouncements(Vec<String>),
     /// Get a read index, within a time limit.
     ConfirmQuorum,
     /// Get a read index, and wait until it is applied.

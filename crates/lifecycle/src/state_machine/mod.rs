@@ -7,10 +7,12 @@
 //! INVARIANT: where silence is taken as an answer, a later contact corrects the result, or raises an alert on both sides.
 
 mod advice;
+mod announcements;
 mod condition;
 mod events;
 mod joins;
 mod lag;
+mod pins;
 mod quorum;
 mod requests;
 mod running;
@@ -20,5 +22,6 @@ mod votes;
 
 pub use events::{Observation, RunAction, RunEvent};
 pub use joins::JoinTracker;
+pub use pins::{Authentication, Lookup, Verifier};
 pub use running::Running;
 pub use starting::{StartAction, StartEvent, Starting};

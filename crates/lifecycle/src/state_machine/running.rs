@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 
 use types::MemberId;
 
+use super::announcements::Announcements;
 use super::condition::ConditionReporter;
 use super::lag::LagSampler;
+use super::pins::{Authentication, Lookup, Pins, Verifier};
 use super::quorum::QuorumTracker;
 use super::requests::RecoveryRequests;
 use super::split_brain::{SplitBrain, SplitCause};
@@ -29,8 +31,6 @@ const ASK_LINGER: Duration = Duration::from_millis(500);
 const CUT_OFF_ELECTIONS: u32 = 2;
 /// With more directories than this, those of former members are forgotten. They all travel in one header.
 const DIRECTORIES_MAX: usize = 64;
-/// The maximum number of statuses that wait for the next tick. Their senders repeat them.
-const ANNOUNCEMENTS_MAX: usize = 16;
 
 /// The life cycle after the data is opened.
 pub struct Running {
@@ -47,7 +47,8 @@ pub struct Running {
     removed_by: BTreeSet<MemberId>,
     /// The URLs that are being asked, and `removed_by` when that began.
     asked: (Vec<String>, BTreeSet<MemberId>),
-    announcements: Vec<MemberStatus>,
+    pins: Pins,
+    announcements: Announcements,
     /// When a peer was last seen without a connection.
     incomplete_at: Option<Instant>,
     /// The restored members that wait to be recorded: the id of each one's directory, and when it first asked.
@@ -74,7 +75,8 @@ impl Running {
             lag: LagSampler::default(),
             removed_by: BTreeSet::new(),
             asked: Default::default(),
-            announcements: Vec::new(),
+            pins: Pins::default(),
+            announcements: Announcements::default(),
             incomplete_at: None,
             late_members: BTreeMap::new(),
             split_brain: SplitBrain::default(),
@@ -82,6 +84,13 @@ impl Running {
             peer_failures: Vec::new(),
             reporter: ConditionReporter::new(now),
         }
+    }
+
+    /// Adds the peer URLs in `--initial-cluster`.
+    #[must_use]
+    pub fn with_initial_urls(mut self, urls: Vec<String>) -> Self {
+        self.pins.initial_urls = urls;
+        self
     }
 
     /// What it knows about the others, unless that is stored. The caller stores it after each step, and when the member stops.
@@ -92,6 +101,8 @@ impl Running {
     /// Adds its records, and the ages of its quorum and its fork, to the member's status.
     pub fn describe(&self, now: Instant, own: &mut MemberStatus) {
         own.handshake.records.clone_from(&self.records);
+        // No peer would believe them.
+        own.handshake.records.keys.clear();
         own.handshake.quorum_age = self.quorum.age(now);
         own.is_recovering = Some(self.requests.is_recovering());
         own.peer_failures.clone_from(&self.peer_failures);
@@ -106,6 +117,30 @@ impl Running {
     /// Whether another history of its cluster serves too.
     pub fn has_split_brain(&self, now: Instant) -> bool {
         self.split_brain.is_active(now, &self.records)
+    }
+
+    /// Decides whether a request comes from `member`. The caller refuses one without a proof from [`transport::PROOF_LEVEL`] on.
+    pub fn authenticate(
+        &mut self,
+        now: Instant,
+        member: MemberId,
+        proof: Option<Verifier<'_>>,
+    ) -> Authentication {
+        self.pins.authenticate(now, &self.records.keys, member, proof)
+    }
+
+    /// Takes a status that anybody may have sent. The caller has to call [`Self::look_up`] now.
+    pub fn receive_announcement(&mut self, now: Instant, status: MemberStatus, proof: Verifier<'_>) {
+        self.pins.announced_at = Some(now);
+        let is_signed = self.records.keys.get(&status.member).is_some_and(proof);
+        self.announcements.receive(status, is_signed);
+    }
+
+    /// Takes the latest answers at the URLs that the last call has returned.
+    pub fn look_up(&mut self, now: Instant, own: &MemberStatus, answers: &[Answer]) -> Lookup {
+        let (lookup, confirming) = self.pins.look_up(now, &mut self.records.keys, own, answers);
+        self.announcements.confirm(own, &confirming);
+        lookup
     }
 
     /// Decides whether Raft messages may be exchanged with `peer`, and if so, learns what it knows.
@@ -157,10 +192,8 @@ impl Running {
                     self.split_brain.report(now, &self.records, peer, SplitCause::Force);
                 }
             }
-            RunEvent::Announcement(status) => {
-                self.announcements.push(*status);
-                self.announcements.truncate(ANNOUNCEMENTS_MAX);
-            }
+            RunEvent::AnnouncementAnswered(status) => self.announcements.add_fetched(*status),
+            RunEvent::AnnouncementsChecked(answers) => self.announcements.answers = Some(answers),
             // A slow disk is no pause of the process.
             RunEvent::RecordsSaved(records) => (self.saved, self.quorum.observed_at) = (records, now),
             RunEvent::QuorumChecked(is_confirmed) => {
@@ -176,10 +209,11 @@ impl Running {
         if !actions.is_empty() {
             seen.answers.clear();
         }
-        // Without a recorded URL, these count only for the rules about recoveries, emptied members and split brains.
-        seen.answers.extend(
-            self.announcements.drain(..).map(|status| Answer::new("", Reply::Status(Box::new(status)))),
-        );
+        // Without the URL of a member, these count only for the rules about recoveries, emptied members and split brains.
+        let announced = self.announcements.take(&seen, &mut self.records);
+        seen.answers
+            .extend(announced.into_iter().map(|status| Answer::new("", Reply::Status(Box::new(status)))));
+        actions.extend(self.announcements.start_check(&seen.own));
         self.update_records(&seen);
         self.describe(now, &mut seen.own);
         let (decision, forked) = self.check_answers(now, &mut seen);

@@ -3,16 +3,21 @@
 //!
 //! INVARIANT: nothing here stops a member. Both sides have acknowledged writes, so only the operator can choose.
 
+use std::collections::BTreeMap;
 use std::slice;
 use std::time::{Duration, Instant};
 
 use types::MemberId;
 
 use super::{Observation, RunAction};
+use crate::relation::Relation;
 use crate::{PeerRecords, Successor};
 
 /// A split brain counts as ended if the other side is not seen for this long.
 const SPLIT_BRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A member that can confirm a recovery is fenced well within this time after it first answers the announcement.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How the rival has come about, which decides the remedy.
 #[derive(Clone, Copy)]
@@ -20,6 +25,8 @@ pub(super) enum SplitCause {
     Recovery,
     Force,
     Bootstrap,
+    /// It is the history that this one has replaced, and cannot confirm that.
+    Unfenced,
 }
 
 #[derive(Default)]
@@ -30,6 +37,8 @@ pub(super) struct SplitBrain {
     pub(super) sibling: Option<Successor>,
     /// The forks that count as split off if the quorum is confirmed, which is under way.
     unconfirmed_forks: Vec<MemberId>,
+    /// When each process of the replaced history was first and last seen with a leader.
+    unfenced: BTreeMap<Option<u64>, (Instant, Instant)>,
     /// The URLs to which the member's status is being sent.
     announced: Vec<String>,
 }
@@ -71,6 +80,7 @@ impl SplitBrain {
     ) -> Option<RunAction> {
         let mut urls: Vec<_> =
             own.former_members().iter().flat_map(|member| member.peer_urls.clone()).collect();
+        self.unfenced.retain(|_, (_, last)| now - *last < SPLIT_BRAIN_TIMEOUT);
         for (answer, peer) in answers.iter().filter_map(|answer| Some((answer, answer.status()?))) {
             let listed = own.member_at(slice::from_ref(&answer.url));
             let is_unconfirmed_fork = listed
@@ -81,6 +91,13 @@ impl SplitBrain {
             } else if own.is_sibling_of(peer) {
                 self.sibling = Some(Successor::new(own, peer));
                 SplitCause::Recovery
+            } else if peer.has_leader() && own.relation_of(peer) == Relation::Superseded {
+                let (first, last) = self.unfenced.entry(peer.process).or_insert((now, now));
+                *last = now;
+                if now - *first < FENCE_TIMEOUT {
+                    continue;
+                }
+                SplitCause::Unfenced
             } else if !own.has_leader() || !own.is_rival_of(peer) || is_unconfirmed_fork {
                 continue;
             } else if own.parent.or(peer.parent).is_some() && own.shares_origin_with(peer) {
@@ -107,6 +124,11 @@ impl SplitBrain {
                 { "remote-peer-id" } = %peer,
                 "split brain: two histories of this cluster accept writes after a recovery. Choose one to keep, and run \
                  `kvorum recover --rejoin` only beside the members of the other"
+            ),
+            SplitCause::Unfenced => tracing::error!(
+                { "remote-peer-id" } = %peer,
+                "split brain: the members that this recovery has replaced still serve, because they cannot confirm it. To fence \
+                 them, restart them with this member's peer URL in --initial-cluster. If this is a copy, stop it instead"
             ),
             SplitCause::Force => tracing::error!(
                 { "remote-peer-id" } = %peer,

@@ -29,7 +29,7 @@ pub use transfer::PeerPortContent;
 
 use self::join::{JoinDecision, decide_join};
 use self::participant::Participant;
-use self::peers::{POLL_INTERVAL, PeerPoller};
+use self::peers::{POLL_INTERVAL, PeerPoller, PinnedKeys};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -168,7 +168,8 @@ async fn convert(
             Error::Unusable(error)
         });
     }
-    let (peers, mut logged) = (PeerPoller::start(urls, params.tls.as_ref()).await, None::<Instant>);
+    let (peers, mut logged) =
+        (PeerPoller::start(urls, params.tls.as_ref(), &PinnedKeys::default()).await, None::<Instant>);
     loop {
         let answering = peers.reachable_peers().map_err(Error::Etcd)?;
         if logged.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {

@@ -16,13 +16,14 @@ use snap::Manifest;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::{info, warn};
+use transport::{PeerKey, Statement};
 use types::{Index, MemberId};
 
 use super::comparison::{BlockReason, is_confirmed_by_majority};
 use super::join::{JoinDecision, decide_join};
 use super::member_state::{AcceptedConversion, AcceptorState, EntryId, LogRange, MemberState};
 use super::paxos::{PaxosAction, next_action};
-use super::peers::{POLL_INTERVAL, Peer, PeerPoller};
+use super::peers::{POLL_INTERVAL, Peer, PeerPoller, PinnedKeys};
 use super::transfer::{ConversionPeer, ConvertedFiles, FetchError, PeerPortContent, snapshot_id};
 use super::{
     Error, LOG_INTERVAL, LocalEtcdDataStatus, Settings, block_reason, reset_to_empty_member, run_blocking,
@@ -42,6 +43,8 @@ pub(super) struct Participant<'a> {
     published: &'a watch::Sender<Option<PeerPortContent>>,
     claim: MemberState<StateDigest>,
     offer: Option<ConvertedFiles>,
+    key: PeerKey,
+    peer_keys: PinnedKeys,
     own_data: LocalEtcdDataStatus,
     /// Where version 0.2 has recorded a vote.
     vote_file: PathBuf,
@@ -79,6 +82,8 @@ impl<'a> Participant<'a> {
             published,
             claim,
             offer: None,
+            key: PeerKey::from_seed(&rand::random()),
+            peer_keys: PinnedKeys::default(),
             own_data,
             vote_file,
         };
@@ -115,6 +120,7 @@ impl<'a> Participant<'a> {
         PeerPoller::start(
             others.flat_map(|other| other.peer_urls.clone()).collect(),
             self.params.tls.as_ref(),
+            &self.peer_keys,
         )
         .await
     }
@@ -273,7 +279,9 @@ impl<'a> Participant<'a> {
         info!(from = peer.url, "fetching the converted data");
         self.discard_converted_data().await?;
         let (url, tls) = (peer.url.clone(), self.params.tls.clone());
-        let source = ConversionPeer { url, cluster: peer.cluster, tls, runtime: Handle::current() };
+        let signature = peer.report.key.map_or_default(|holder| self.key.sign(Statement::Conversion(holder)));
+        let source =
+            ConversionPeer { url, cluster: peer.cluster, signature, tls, runtime: Handle::current() };
         let (wanted, owner) = (accepted.clone(), self.conversion.member_identity());
         let fetched = run_blocking(self.staging, move |staging| {
             match source.fetch_converted_files(&wanted, &staging.begin_conversion()?) {
@@ -347,6 +355,8 @@ impl<'a> Participant<'a> {
             members: transport::members_json(summary.members.clone()).into(),
             claim: self.claim.clone(),
             offer: self.offer.clone(),
+            key: self.key.public(),
+            peer_keys: self.peer_keys.clone(),
         }));
     }
 

@@ -1,6 +1,7 @@
 //! Asks the other members, again and again, how far the conversion is with them. Each is asked by its own task, so one
 //! that hangs delays nobody.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use stdx::error_chain;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use transport::CONVERSION_PATH;
+use transport::{CONVERSION_PATH, PublicKey};
 use types::ClusterId;
 
 use super::member_state::MemberState;
@@ -23,6 +24,8 @@ pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct ConversionStatus {
     /// From a member that still has etcd's data.
     pub(super) etcd: Option<MemberState<StateDigest>>,
+    /// The key of that process, which it has only in memory.
+    pub(super) key: Option<PublicKey>,
     /// From a running member: the fields of its [`apply::EtcdConversionRecord`].
     pub(super) converted: Option<u64>,
     pub(super) id: Option<u64>,
@@ -46,6 +49,9 @@ enum PeerReply {
     Kvorum(Box<Peer>),
 }
 
+/// The key that has last come from each URL. It outlasts a request that fails, so that this does not end a transfer.
+pub(super) type PinnedKeys = watch::Sender<BTreeMap<String, PublicKey>>;
+
 /// The latest answer of each peer. Dropping it ends the tasks.
 pub(super) struct PeerPoller {
     answers: watch::Receiver<Vec<PeerReply>>,
@@ -54,14 +60,17 @@ pub(super) struct PeerPoller {
 
 impl PeerPoller {
     /// Starts asking, and waits until each URL was tried once.
-    pub(super) async fn start(urls: Vec<String>, tls: Option<&Arc<tls::Client>>) -> Self {
+    pub(super) async fn start(urls: Vec<String>, tls: Option<&Arc<tls::Client>>, keys: &PinnedKeys) -> Self {
         let (sender, mut answers) = watch::channel(vec![PeerReply::NotYet; urls.len()]);
         let mut tasks = JoinSet::new();
         for (number, url) in urls.into_iter().enumerate() {
-            let (sender, tls) = (sender.clone(), tls.cloned());
+            let (sender, tls, keys) = (sender.clone(), tls.cloned(), keys.clone());
             tasks.spawn(async move {
                 loop {
                     let answer = query_peer(&url, tls.as_deref()).await;
+                    if let PeerReply::Kvorum(peer) = &answer {
+                        keys.send_modify(|keys| keys.extend(peer.report.key.map(|key| (url.clone(), key))));
+                    }
                     sender.send_modify(|answers| answers[number] = answer);
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `/ID` | the manifest of the result with this id |
 //! | `/ID/FILE/OFFSET` | one chunk of a file |
+//!
+//! INVARIANT: both need the query `proof=SIGNATURE`, by a key that this process has fetched from the URL of one of etcd's members.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -15,11 +17,11 @@ use hyper::body::Bytes;
 use snap::{CHUNK_BYTES, Manifest, ReceiveError, Receiver, SnapshotId};
 use stdx::error_chain;
 use tokio::runtime::Handle;
-use transport::{CONVERSION_PATH, RouteResponse};
+use transport::{CONVERSION_PATH, Proof, PublicKey, RouteResponse, Statement};
 use types::{ClusterId, Index, Term};
 
 use super::member_state::{AcceptedConversion, MemberState};
-use super::peers::ConversionStatus;
+use super::peers::{ConversionStatus, PinnedKeys};
 
 /// Each chunk has a connection of its own, so several are requested at once.
 const REQUESTS_MAX: usize = 4;
@@ -41,12 +43,14 @@ pub struct PeerPortContent {
     pub(super) members: Bytes,
     pub(super) claim: MemberState<StateDigest>,
     pub(super) offer: Option<ConvertedFiles>,
+    pub(super) key: PublicKey,
+    pub(super) peer_keys: PinnedKeys,
 }
 
 impl PeerPortContent {
     /// `None` if nothing is served at `path`.
     pub fn respond(&self, path: &str) -> Option<RouteResponse> {
-        let Self { cluster, members, claim, offer } = self;
+        let Self { cluster, members, claim, offer, key, peer_keys } = self;
         let json = |body| Some(RouteResponse { cluster: *cluster, content_type: "application/json", body });
         if path == "/members" {
             // A member that has lost its directory learns from this that it must not bootstrap again.
@@ -57,13 +61,17 @@ impl PeerPortContent {
             return json(
                 serde_json::to_vec(&ConversionStatus {
                     etcd: Some(claim.clone()),
+                    key: Some(*key),
                     ..ConversionStatus::default()
                 })
                 .ok()?
                 .into(),
             );
         }
-        let offer = offer.as_ref()?;
+        let (rest, signature) = rest.split_once("?proof=")?;
+        let proof = Proof::new(Statement::Conversion(*key), signature);
+        let offer =
+            offer.as_ref().filter(|_| peer_keys.borrow().values().any(|key| proof.is_signed_by(key)))?;
         let body = match rest.strip_prefix(&format!("/{:016x}", offer.id))? {
             "" => offer.manifest.clone(),
             chunk => {
@@ -91,6 +99,8 @@ pub(super) enum FetchError {
 pub(super) struct ConversionPeer {
     pub(super) url: String,
     pub(super) cluster: ClusterId,
+    /// Shows it that this process is a member.
+    pub(super) signature: String,
     pub(super) tls: Option<Arc<tls::Client>>,
     /// Runs the requests.
     pub(super) runtime: Handle,
@@ -105,7 +115,7 @@ impl ConversionPeer {
     ) -> Result<Bytes, FetchError> {
         let peer = |error: &dyn std::error::Error| FetchError::Peer(error_chain(error));
         let base = format!("{CONVERSION_PATH}/{:016x}", accepted.id);
-        let encoded = self.start_get_request(base.clone())()?;
+        let encoded = self.start_get_request(&base)()?;
         let manifest =
             Manifest::decode(&encoded, self.cluster, snapshot_id(accepted)).map_err(|error| peer(&error))?;
         let mut receiver = Receiver::open(folder, manifest.clone()).map_err(FetchError::Disk)?;
@@ -114,7 +124,7 @@ impl ConversionPeer {
             .iter()
             .flat_map(|file| (0..file.size()).step_by(CHUNK_BYTES).map(|offset| (file.name(), offset)));
         let mut requests = chunks
-            .map(|(file, offset)| (file, offset, self.start_get_request(format!("{base}/{file}/{offset}"))));
+            .map(|(file, offset)| (file, offset, self.start_get_request(&format!("{base}/{file}/{offset}"))));
         let mut running: VecDeque<_> = requests.by_ref().take(REQUESTS_MAX).collect();
         while let Some((file, offset, response)) = running.pop_front() {
             match receiver.push(file, offset, &response()?) {
@@ -129,7 +139,8 @@ impl ConversionPeer {
     }
 
     /// Starts a request. The returned function waits for its body.
-    fn start_get_request(&self, path: String) -> impl FnOnce() -> Result<Bytes, FetchError> {
+    fn start_get_request(&self, path: &str) -> impl FnOnce() -> Result<Bytes, FetchError> + use<'_> {
+        let path = format!("{path}?proof={}", self.signature);
         let (url, tls) = (self.url.clone(), self.tls.clone());
         let task = self
             .runtime
@@ -139,6 +150,43 @@ impl ConversionPeer {
             Ok(Ok(answer)) => Err(FetchError::Peer(format!("status {}", answer.status))),
             Ok(Err(error)) => Err(FetchError::Peer(error_chain(&error))),
             Err(error) => Err(FetchError::Peer(error.to_string())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use transport::PeerKey;
+
+    use super::super::member_state::{AcceptorState, EntryId, LogRange};
+    use super::*;
+
+    #[test]
+    fn converted_files_need_a_proof_by_a_key_from_a_members_url() {
+        let [holder, member, other] = [1, 2, 3].map(|seed| PeerKey::from_seed(&[seed; 32]));
+        let entry = EntryId { term: 1, index: 1 };
+        let log =
+            LogRange { applied: entry, terms: Vec::new(), committed: entry, last: entry, voters: vec![1, 2] };
+        let content = PeerPortContent {
+            cluster: ClusterId(1),
+            members: Bytes::new(),
+            claim: MemberState { member: 1, log, digests: Vec::new(), ballots: AcceptorState::default() },
+            offer: Some(ConvertedFiles { id: 7, folder: PathBuf::new(), manifest: "manifest".into() }),
+            key: holder.public(),
+            peer_keys: PinnedKeys::new([("http://m2:2380".to_owned(), member.public())].into()),
+        };
+        let proof = |signer: &PeerKey, holder: &PeerKey| {
+            format!("?proof={}", signer.sign(Statement::Conversion(holder.public())))
+        };
+        for (query, is_served) in [
+            (proof(&member, &holder), true),
+            (proof(&member, &other), false),
+            (proof(&other, &holder), false),
+            ("?proof=".to_owned(), false),
+            (String::new(), false),
+        ] {
+            let response = content.respond(&format!("{CONVERSION_PATH}/{:016x}{query}", 7));
+            assert_eq!(response.is_some(), is_served, "{query}");
         }
     }
 }

@@ -7,7 +7,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use apply::EtcdConversionRecord;
 use bytes::Bytes;
 use lifecycle::{Handshake, Phase};
-use transport::{InquiryFuture, JoinRequest, JoinResult, PeerApi};
+use tokio::sync::watch;
+use transport::{InquiryFuture, JoinRequest, JoinResult, PeerApi, Proof};
 use types::{Index, MemberId, MemberRecord};
 
 use crate::node::{Node, lease};
@@ -90,6 +91,14 @@ impl PeerApi for PeerApiHandler {
         self.state.load().members.is_removed(member)
     }
 
+    fn authenticate(&self, member: MemberId, proof: Option<&Proof>) -> bool {
+        self.peers.authenticate(member, proof)
+    }
+
+    fn key_changes(&self) -> watch::Receiver<()> {
+        self.peers.key_changes.subscribe()
+    }
+
     fn fingerprint(&self, index: Index) -> Option<u64> {
         self.state.load().fingerprints.at(index).map(|fingerprint| fingerprint.0)
     }
@@ -124,10 +133,8 @@ impl PeerApi for PeerApiHandler {
         serde_json::to_string(&status).ok()
     }
 
-    fn receive_announcement(&self, status: &[u8]) {
-        if let Ok(status) = serde_json::from_slice(status) {
-            self.peers.report_announcement(status);
-        }
+    fn receive_announcement(&self, status: &[u8], signature: &str) {
+        self.peers.receive_announcement(status, signature);
     }
 
     fn handshake(&self) -> Option<String> {

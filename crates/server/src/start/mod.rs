@@ -71,7 +71,9 @@ use crate::storage::load;
 use crate::tasks::entry_limit::EntryLimiter;
 use crate::tasks::gc::{CompactionMetrics, GcComponents};
 use crate::tasks::periodic::PeriodicConfig;
-use crate::tasks::{background, control_file, gc, lease_expiry, peer_monitor, periodic, recovery};
+use crate::tasks::{
+    background, control_file, gc, key_lookup, lease_expiry, peer_monitor, periodic, recovery,
+};
 use crate::watch::dispatcher::WatchDispatcher;
 use crate::watch::v2::V2Watches;
 use crate::watch::v2_bridge::V2Bridge;
@@ -307,7 +309,7 @@ impl Member {
         replica: Replica<WriteTicket, ReadTicket>,
         base: BaseComponents,
     ) -> Result<Arc<Self>, StartError> {
-        let BaseComponents { cluster, id, ref metrics, .. } = base;
+        let BaseComponents { id, ref metrics, .. } = base;
         let member_dir = base.outgoing_snapshots.dir().and_then(|snap| snap.parent()).map(PathBuf::from);
         let shared = Arc::new(
             SharedStatus::new(machine.position().index, replica.raft_state()).with_member_dir(member_dir),
@@ -350,7 +352,7 @@ impl Member {
                 let raft_receiver =
                     RaftReceiver::new(id, replica_handle.clone(), Arc::clone(&peers), &handles.registry);
                 let transport = Transport::start(
-                    peer_config(config, handles, &machine, cluster, id),
+                    peer_config(config, handles, &machine, &peers),
                     Arc::new(raft_receiver),
                     Arc::clone(&peer_api) as _,
                     &handles.peer_runtime,
@@ -465,7 +467,7 @@ impl Member {
 
     fn start_threads(&self, wal_retention: WalRetention, wal_reader: WalReader) -> Result<(), StartError> {
         let Node { config, handles, .. } = &*self.node;
-        self.start_token_sync();
+        self.start_peer_tasks();
         let mut threads = self.threads.lock();
         let (node, tls) = (Arc::clone(&self.node), handles.peer_tls.clone());
         let election = config.raft.election_timeout;
@@ -566,14 +568,15 @@ impl Member {
         }
     }
 
-    fn start_token_sync(&self) {
+    fn start_peer_tasks(&self) {
         let fetching =
             Arc::clone(&self.node.authenticator.token_sync).run(Arc::downgrade(&self.node.transport));
-        let shared = Arc::clone(&self.node.shared);
+        let (peers, tls) = (Arc::clone(&self.node.peers), self.node.handles.peer_tls.clone());
         self.peers.spawn(async move {
             tokio::select! {
                 () = fetching => {}
-                () = shared.wait_stopping() => {}
+                () = key_lookup::run(&peers, tls) => {}
+                () = peers.shared.wait_stopping() => {}
             }
         });
     }
@@ -708,12 +711,13 @@ fn peer_config(
     config: &Config,
     handles: &Handles,
     machine: &StateMachine,
-    cluster: ClusterId,
-    id: MemberId,
+    peers: &PeerRegistry,
 ) -> transport::Config {
+    let id = peers.identity.member;
     transport::Config {
-        cluster,
+        cluster: peers.identity.cluster,
         member: id,
+        key: peers.key.clone(),
         version: api::version::SERVER.to_owned(),
         peer_urls: machine.members().get(id).map_or_default(|member| member.peer_urls),
         heartbeat: config.raft.heartbeat_interval,

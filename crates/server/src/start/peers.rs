@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use lifecycle::state_machine::Running;
 use lifecycle::{MemberStatus, PeerRecords};
+use transport::PeerKey;
 use types::MemberId;
 use wal::WalReader;
 
@@ -47,17 +48,34 @@ pub(super) fn open_registry(
     identity.process = Some(rand::random());
     identity.rejoins = config.cluster.auto_rejoin
         || config.cluster.auto_replace && membership::is_rejoined_member_id(base.id);
+    let key = load_key(shared.member_dir());
+    identity.key = Some(key.public());
+    let life_cycle = Running::new(std::time::Instant::now(), base.id, saved, base.has_left_cluster);
     let registry = PeerRegistry {
         identity,
+        key,
         state: Arc::clone(state),
         shared: Arc::clone(shared),
         wal,
         clock: Arc::clone(&handles.clock),
-        life_cycle: Running::new(std::time::Instant::now(), base.id, saved, base.has_left_cluster).into(),
+        life_cycle: life_cycle.with_initial_urls(config.initial_cluster.listed_urls.clone()).into(),
         condition: handles.condition.clone(),
         changed: tokio::sync::Notify::new(),
+        needs_lookup: tokio::sync::Notify::new(),
+        key_changes: tokio::sync::watch::Sender::default(),
     };
     Arc::new(registry)
+}
+
+/// The key in the directory `member_dir`, or else a new one. The peers fetch a new key by themselves, so a full disk stops no start.
+fn load_key(member_dir: Option<&Path>) -> PeerKey {
+    PeerKey::from_seed(&member_dir.and_then(datadir::read_peer_key).unwrap_or_else(|| {
+        let seed = rand::random();
+        if let Some(Err(error)) = member_dir.map(|dir| datadir::write_peer_key(dir, &seed)) {
+            tracing::warn!(%error, "cannot store the key of this member; the next start makes another one");
+        }
+        seed
+    }))
 }
 
 /// The records in the directory `member_dir`, if they were written on the WAL that has the id `directory`. Without them, the

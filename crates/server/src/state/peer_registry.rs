@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use lifecycle::state_machine::{RunAction, RunEvent, Running};
+use lifecycle::state_machine::{RunAction, RunEvent, Running, Verifier};
 use lifecycle::{AdmitError, Handshake, MemberStatus, Phase};
 use parking_lot::Mutex;
 use raft_node::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use stdx::Clock;
 use tokio::sync::{Notify, watch};
+use transport::{PeerKey, Proof, PublicKey, Statement};
 use types::{HistoryState, Index, MemberCondition, MemberId, Term};
 use wal::WalReader;
 
@@ -19,6 +20,7 @@ use crate::state::status::SharedStatus;
 pub(crate) struct PeerRegistry {
     /// The part that never changes.
     pub(crate) identity: MemberStatus,
+    pub(crate) key: PeerKey,
     pub(crate) state: Arc<ReplicatedStateCell>,
     pub(crate) shared: Arc<SharedStatus>,
     pub(crate) wal: WalReader,
@@ -27,6 +29,10 @@ pub(crate) struct PeerRegistry {
     pub(crate) condition: watch::Sender<MemberCondition>,
     /// Wakes the peer monitor.
     pub(crate) changed: Notify,
+    /// Wakes the task that looks up keys.
+    pub(crate) needs_lookup: Notify,
+    /// Wakes the requests that wait for that task.
+    pub(crate) key_changes: watch::Sender<()>,
 }
 
 impl PeerRegistry {
@@ -90,11 +96,25 @@ impl PeerRegistry {
         self.changed.notify_one();
     }
 
-    /// Passes on a status from outside of the member list.
-    pub(crate) fn report_announcement(&self, status: MemberStatus) {
-        if status.cluster == self.identity.cluster {
-            self.report(RunEvent::Announcement(Box::new(status)));
+    /// See [`Running::authenticate`].
+    pub(crate) fn authenticate(&self, member: MemberId, proof: Option<&Proof>) -> bool {
+        let verifier = proof.map(|proof| |key: &PublicKey| proof.is_signed_by(key));
+        let verifier = verifier.as_ref().map(|verifier| verifier as Verifier<'_>);
+        let result = self.life_cycle.lock().authenticate(Instant::now(), member, verifier);
+        if result.needs_lookup {
+            self.needs_lookup.notify_one();
         }
+        result.is_accepted
+    }
+
+    /// See [`Running::receive_announcement`].
+    pub(crate) fn receive_announcement(&self, json: &[u8], signature: &str) {
+        let status = serde_json::from_slice::<MemberStatus>(json).ok();
+        let Some(status) = status.filter(|status| status.cluster == self.identity.cluster) else { return };
+        let process = self.identity.process.unwrap_or_default();
+        let proof = Proof::new(Statement::Announcement { process, status: json }, signature);
+        self.life_cycle.lock().receive_announcement(Instant::now(), status, &|key| proof.is_signed_by(key));
+        self.needs_lookup.notify_one();
     }
 
     pub(crate) fn lag(&self) -> Option<std::time::Duration> {

@@ -6,6 +6,7 @@ pub(crate) mod corrupt_check;
 pub(crate) mod entry_limit;
 pub(crate) mod gc;
 pub(crate) mod initial_auth;
+pub(crate) mod key_lookup;
 pub(crate) mod lease_expiry;
 pub(crate) mod member_comparison;
 pub(crate) mod memory_capacity;

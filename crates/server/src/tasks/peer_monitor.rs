@@ -135,7 +135,13 @@ impl PeerMonitor<'_> {
         seen.is_leader = node.shared.is_confirmed_leader();
         seen.health = node.health();
         seen.site.clone_from(&node.config.cluster.site);
-        seen.has_sites_level = node.state.load().level() >= types::SITES_LEVEL;
+        let replicated = node.state.load();
+        seen.has_sites_level = replicated.level() >= types::SITES_LEVEL;
+        let keeps_clients_out = replicated.auth.is_enabled()
+            || replicated.v2_auth.is_enabled()
+            || node.config.auth.requires_certificates;
+        seen.trusts_unknown_peers =
+            !keeps_clients_out || !node.handles.is_peer_port_open.load(Ordering::Relaxed);
         seen
     }
 
@@ -154,6 +160,11 @@ impl PeerMonitor<'_> {
             RunAction::Announce(urls) => {
                 self.announcers =
                     urls.into_iter().map(|url| announce(Arc::clone(&node), url, tls.clone())).collect();
+            }
+            RunAction::CheckAnnouncements(urls) => {
+                self.spawn(
+                    async move { RunEvent::AnnouncementsChecked(StatusPoller::ask_once(tls, urls).await) },
+                );
             }
             RunAction::ConfirmQuorum => self.spawn(async move {
                 let time_max = node.transport.with_round_trips(CONFIRM_TIMEOUT);
@@ -254,9 +265,13 @@ async fn is_current(node: &Node) -> bool {
 }
 
 async fn announce(node: Arc<Node>, url: String, tls: Option<Arc<tls::Client>>) {
+    // The signature is for the process that has answered last.
+    let (peers, mut process) = (&node.peers, 0);
     loop {
-        if let Some(answer) = announce_status(&url, &node.peers.status(), tls.as_deref()).await {
-            node.peers.report_announcement(answer);
+        let answer = announce_status((&url, process), &peers.status(), &peers.key, tls.as_deref()).await;
+        if let Some(answer) = answer.filter(|answer| answer.cluster == peers.identity.cluster) {
+            process = answer.process.unwrap_or_default();
+            peers.report(RunEvent::AnnouncementAnswered(Box::new(answer)));
         }
         sleep(CALL_INTERVAL).await;
     }

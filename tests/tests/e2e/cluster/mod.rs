@@ -18,6 +18,7 @@ mod loopback;
 mod membership;
 mod misconfiguration;
 mod paused_leader;
+mod peer_port;
 mod rejoin;
 mod restart;
 pub(crate) mod sites;

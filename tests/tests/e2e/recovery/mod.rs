@@ -6,6 +6,7 @@
 mod backups;
 mod choices;
 mod clients;
+mod copies;
 mod force_new_cluster;
 mod growth;
 mod interruptions;

@@ -7,10 +7,13 @@ use ::tests::client::runtime;
 use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::etcdctl::kvorumctl;
 use ::tests::metrics::metric_sum;
+use ::tests::peer_port::{key_seed, member_headers};
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, http1};
 use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::StatusRequest;
+use transport::{PeerKey, Statement};
+use types::{ClusterId, MemberId};
 
 use super::options::Choice;
 use super::site::{MEMBERS, Site};
@@ -54,20 +57,27 @@ fn last_hashed_index(site: &Site, member: &Member) -> anyhow::Result<u64> {
     let members = runtime()
         .block_on(client.call(proto::etcdserverpb::MemberListRequest::default(), Some(REQUEST_TIMEOUT)))?
         .members;
-    let peer = members.iter().find(|peer| peer.id != header.member_id).context("no peer")?.id;
-    let ids =
-        [("X-Etcd-Cluster-ID", header.cluster_id), ("X-Server-From", peer), ("X-Raft-To", header.member_id)]
-            .map(|(name, id)| (name, format!("{id:x}")));
-    let versions = [
-        ("X-Kvorum-Form", "1".to_owned()),
-        ("X-Kvorum-Level", types::LEVEL.to_string()),
-        ("X-Server-Version", status.version.clone()),
-        ("X-Min-Cluster-Version", "3.0.0".to_owned()),
-    ];
-    let headers: Vec<_> =
-        ids.into_iter().chain(versions).map(|(name, value)| (name.to_owned(), value)).collect();
-    let mut connection =
-        http1::Connection::new(([127, 0, 0, 1], member.setup.peer_port).into(), REQUEST_TIMEOUT);
+    let other =
+        site.cluster.member(MEMBERS[usize::from(site.cluster.member(MEMBERS[0]).name == member.name)]);
+    let peer = members.iter().find(|peer| peer.name == other.name).context("no peer")?.id;
+    let mut headers = member_headers(header.cluster_id, peer, header.member_id);
+    let address = ([127, 0, 0, 1], member.setup.peer_port).into();
+    let refused = http1::send_on_new_connection(
+        address,
+        &http1::encode_request("GET", "/kvorum/hash", &[], None),
+        REQUEST_TIMEOUT,
+    )?;
+    let challenge = refused.header("x-kvorum-challenge").context("no challenge")?.parse()?;
+    let (cluster, sender, receiver) =
+        (ClusterId(header.cluster_id), MemberId(peer), MemberId(header.member_id));
+    let signature = PeerKey::from_seed(&key_seed(other)?).sign(Statement::Request {
+        cluster,
+        sender,
+        receiver,
+        challenge,
+    });
+    headers.push(("X-Kvorum-Proof".to_owned(), format!("{challenge}:{signature}")));
+    let mut connection = http1::Connection::new(address, REQUEST_TIMEOUT);
     for index in
         (status.raft_applied_index.saturating_sub(HASH_AGE_ENTRIES_MAX)..=status.raft_applied_index).rev()
     {

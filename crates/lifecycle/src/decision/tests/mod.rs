@@ -1,9 +1,11 @@
 //! Tests of the decision, for a cluster of the members 1, 2 and 3.
 
+mod announcements;
 mod attributes;
 mod backups;
 mod enumeration;
 mod lost_directory;
+mod pins;
 mod recovery;
 mod relations;
 mod rules;
@@ -12,6 +14,7 @@ mod windows;
 use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord, Term};
 
 use super::{Answer, BackupState, Reply, StartFlags};
+use crate::PublicKey;
 use crate::status::{BackupCheck, MemberStatus, Phase};
 
 const CLUSTER: ClusterId = ClusterId(0xc);
@@ -101,6 +104,17 @@ fn running(number: u64, last: u64) -> MemberStatus {
     status.handshake.records.directories = (1..=3).map(|number| (MemberId(number), 100 + number)).collect();
     status.handshake.last_entry = (LAST_WRITE.0, Index(last));
     status
+}
+
+fn key(number: u64) -> PublicKey {
+    let mut bytes = [0; 32];
+    bytes[..8].copy_from_slice(&number.to_le_bytes());
+    PublicKey(bytes)
+}
+
+/// As the process with this number tells it after its start. It has the key with that number.
+fn started(process: u64, status: MemberStatus) -> MemberStatus {
+    MemberStatus { process: Some(process), key: Some(key(process)), is_recovering: Some(false), ..status }
 }
 
 /// What the URL of the member `number` answers.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use apply::{ForkPlan, Position, StateMachine};
 use lifecycle::decision::{DirectoryState, Verdict};
 use lifecycle::recovery::RecoveryRequest;
-use lifecycle::{BootstrapConfig, MemberStatus, PeerRecords, Successor};
+use lifecycle::{BootstrapConfig, MemberStatus, PeerRecords, PublicKey, Successor};
 use raft_node::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use types::{ClusterId, FORCED_TERMS, Index, MemberId, MemberRecord, Term};
 use wal::sim::SimDisk;
@@ -23,6 +23,7 @@ pub(super) struct Directory {
     /// The members that those rows list.
     members: Vec<MemberRecord>,
     pub(super) peers: PeerRecords,
+    pub(super) key: Option<PublicKey>,
     pub(super) fence: Option<Verdict>,
     pub(super) successor: Option<Successor>,
     pub(super) request: Option<RecoveryRequest>,

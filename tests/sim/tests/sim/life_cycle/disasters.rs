@@ -119,6 +119,8 @@ impl World {
     }
 
     fn recover_removed_member(&mut self) -> CheckResult {
+        // The east does not have the URL of a removed member of the west, so only its key can raise the alert there.
+        self.loses_keys = false;
         self.set_up()?;
         let (id, others) = (self.hosts[5].parts().1.member(), 0..5);
         self.cut_between(5..6, others.clone());

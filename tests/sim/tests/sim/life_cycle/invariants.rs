@@ -51,7 +51,7 @@ impl Truth {
         self.violation.clone().map_or(Ok(()), Err)
     }
 
-    fn fail(&mut self, property: &'static str, what: String) {
+    pub(super) fn fail(&mut self, property: &'static str, what: String) {
         if property != UNDETECTABLE || !self.expects_loss {
             self.violation.get_or_insert(Violation::new(property, what));
         }

@@ -11,6 +11,7 @@ mod emptied;
 mod faults;
 mod host;
 mod invariants;
+mod keys;
 mod member;
 mod network;
 mod operator;

@@ -91,16 +91,6 @@ impl World {
         self.hosts[host].polls = polls;
     }
 
-    pub(super) fn announce(&mut self, host: usize, to: usize) {
-        let Some((own, theirs)) = self.fetch_status(to, host).zip(self.fetch_status(host, to)) else {
-            return;
-        };
-        if own.cluster == theirs.cluster && self.planted != Some(PlantedFault::NoAnnouncements) {
-            self.tell(to, RunEvent::Announcement(Box::new(own)));
-            self.tell(host, RunEvent::Announcement(Box::new(theirs)));
-        }
-    }
-
     /// Closes the streams that have broken, and tries to open the missing ones.
     pub(super) fn maintain_streams(&mut self, host: usize) {
         let (member, _) = self.hosts[host].parts();
@@ -160,8 +150,12 @@ impl World {
         let Some((sender, receiver)) = self.hosts[host].member().zip(self.hosts[to].member()) else { return };
         let (own, theirs) = (&sender.stored, &receiver.stored);
         let (me, process, histories) = (own.member, theirs.process, [own.history, theirs.history]);
+        let key = own.key;
         if own.cluster == theirs.cluster && receiver.is_removed(me) {
-            self.tell(to, RunEvent::RemovedPeerConnected(me, sender.status(self.instant()).handshake));
+            let handshake = sender.status(self.instant()).handshake;
+            if self.authenticate(to, me, key) {
+                self.tell(to, RunEvent::RemovedPeerConnected(me, handshake));
+            }
             return self.tell(host, RunEvent::RemovalReported(id));
         }
         let home = own.members.iter().find(|member| member.id == me).map(host_of);
@@ -169,7 +163,7 @@ impl World {
             && theirs.member == id
             && own.restore_hash.zip(theirs.restore_hash).is_none_or(|(own, theirs)| own == theirs)
             && !have_conflict(own.history, theirs.history);
-        if fits && self.admit(to, host) && self.admit(host, to) {
+        if fits && self.authenticate(to, me, key) && self.admit(to, host) && self.admit(host, to) {
             self.check_stream(host, to);
             self.hosts[to].parts().0.unlisted.extend(home.map(|home| (me, home)));
             let (member, now) = (self.hosts[host].parts().0, self.now);

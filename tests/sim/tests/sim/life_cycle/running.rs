@@ -31,6 +31,9 @@ impl World {
         self.handle_output(host);
         self.become_ready(host);
         self.raise_level(host);
+        if self.now.is_multiple_of(30 * SECOND) {
+            self.check_unknown_caller(host);
+        }
         self.poll_statuses(host);
         let Some(member) = self.hosts[host].member().filter(|member| member.removed_at.is_none()) else {
             return;
@@ -115,6 +118,7 @@ impl World {
         seen.health = self.health(host).unwrap_or_default();
         seen.site = machine.flags.member_site();
         seen.has_sites_level = member.level >= SITES_LEVEL;
+        seen.trusts_unknown_peers = true;
         seen
     }
 
@@ -168,6 +172,9 @@ impl World {
                 machine.ask(self.now, &urls);
             }
             RunAction::Announce(urls) => machine.parts().0.announced = urls,
+            RunAction::CheckAnnouncements(urls) => {
+                return Some(RunEvent::AnnouncementsChecked(self.ask_once(host, urls)));
+            }
             RunAction::ConfirmQuorum => return Some(RunEvent::QuorumChecked(self.read_index(host))),
             RunAction::MeasureLag => return Some(RunEvent::LagMeasured(self.read_index(host))),
             RunAction::SurveySites => return Some(RunEvent::SitesSurveyed(self.survey_sites(host))),

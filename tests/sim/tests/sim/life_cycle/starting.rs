@@ -16,6 +16,7 @@ use types::{Author, HistoryId, Index, MemberId, MemberRecord, MemberSite, Term};
 use super::PlantedFault;
 use super::directory::{Database, Directory};
 use super::host::{JoinMode, Process, host_at, host_of, name, url};
+use super::keys::new_key;
 use super::member::{Member, fork};
 use super::world::{SECOND, World};
 
@@ -151,9 +152,16 @@ impl World {
         {
             records.add_choice_of(successor);
         }
-        let life_cycle = Running::new(self.instant(), dir.member(), records, has_left);
+        let process: u64 = self.rng.random();
+        let damage = self.loses_keys.then_some(process % 16);
+        dir.key = dir.key.filter(|_| damage != Some(0)).or(Some(new_key(process)));
+        records.keys.retain(|_, _| damage != Some(1));
+        let initial_urls = self.hosts[host].flags.listed.iter().copied().map(url).collect();
+        let life_cycle =
+            Running::new(self.instant(), dir.member(), records, has_left).with_initial_urls(initial_urls);
         let (mut member, machine) =
-            (Member::new(&dir, database, wal, life_cycle, self.rng.random()), &mut self.hosts[host]);
+            (Member::new(&dir, database, wal, life_cycle, process), &mut self.hosts[host]);
+        member.stored.key = dir.key;
         member.stored.name = Some(name(host));
         member.stored.rejoins = machine.flags.mode == JoinMode::AutoRejoin
             || machine.flags.mode == JoinMode::AutoReplace && is_rejoined_member_id(dir.member());

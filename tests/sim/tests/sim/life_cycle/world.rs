@@ -32,6 +32,8 @@ pub(super) struct World {
     pub(super) planted: Option<PlantedFault>,
     /// Whether messages and answers can be late.
     pub(super) has_delays: bool,
+    /// Whether a start can find its key or its pins damaged.
+    pub(super) loses_keys: bool,
     pub(super) last_ticket: u64,
     pub(super) backup: Option<DatabaseRows>,
     pub(super) truth: Truth,
@@ -85,6 +87,7 @@ impl World {
             rng,
             planted,
             has_delays: false,
+            loses_keys: true,
             last_ticket: 0,
             backup: None,
             truth: Truth::default(),

@@ -254,7 +254,7 @@ fn check_peer_port(facts: &ClusterFacts, members: &[MemberFacts]) -> Option<Find
     let mut urls = facts.members.iter().flat_map(|member| &member.peer_ur_ls);
     urls.find(|url| url.starts_with("https://") && !super::checks::is_local_endpoint(url))?;
     highest(members, "kvorum_peer_port_open").filter(|is_open| *is_open > 0.0)?;
-    let text = "the peer port may accept clients, who can then act as members";
+    let text = "the peer port may accept clients, who can then occupy its connections";
     let hint = "use only https there, with --peer-trusted-ca-file and --peer-cert-allowed-cn; see docs/operations/tls.md";
     Some(Finding::of_cluster(Severity::Warning, "config", text.to_owned(), Some(hint)))
 }
