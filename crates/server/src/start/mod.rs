@@ -571,12 +571,14 @@ impl Member {
     fn start_peer_tasks(&self) {
         let fetching =
             Arc::clone(&self.node.authenticator.token_sync).run(Arc::downgrade(&self.node.transport));
-        let (peers, tls) = (Arc::clone(&self.node.peers), self.node.handles.peer_tls.clone());
+        let (peers, needs_lookup) =
+            (Arc::downgrade(&self.node.peers), Arc::clone(&self.node.peers.needs_lookup));
+        let (shared, tls) = (Arc::clone(&self.node.shared), self.node.handles.peer_tls.clone());
         self.peers.spawn(async move {
             tokio::select! {
                 () = fetching => {}
-                () = key_lookup::run(&peers, tls) => {}
-                () = peers.shared.wait_stopping() => {}
+                () = key_lookup::run(peers, &needs_lookup, tls) => {}
+                () = shared.wait_stopping() => {}
             }
         });
     }

@@ -61,7 +61,7 @@ pub(super) fn open_registry(
         life_cycle: life_cycle.with_initial_urls(config.initial_cluster.listed_urls.clone()).into(),
         condition: handles.condition.clone(),
         changed: tokio::sync::Notify::new(),
-        needs_lookup: tokio::sync::Notify::new(),
+        needs_lookup: Arc::default(),
         key_changes: tokio::sync::watch::Sender::default(),
     };
     Arc::new(registry)

@@ -30,7 +30,7 @@ pub(crate) struct PeerRegistry {
     /// Wakes the peer monitor.
     pub(crate) changed: Notify,
     /// Wakes the task that looks up keys.
-    pub(crate) needs_lookup: Notify,
+    pub(crate) needs_lookup: Arc<Notify>,
     /// Wakes the requests that wait for that task.
     pub(crate) key_changes: watch::Sender<()>,
 }
