@@ -2,7 +2,8 @@
 //!
 //! A full disk and a deletion that does not fit need a real file system, so the end-to-end tests cover them.
 
-use api::{AlarmAction, AuthRequest, Caller};
+use api::{AlarmAction, AuthRequest, Caller, V2Caller};
+use types::v2_access::{Principal, V2Author};
 use types::{Alarm, AlarmKind, DeleteRange, Secret};
 
 use super::*;
@@ -30,7 +31,7 @@ const V3_TABLE: &str = "
     full anonymous      | user    user    user    user    user    user    user    user    user
 ";
 
-/// v2 has its own budget and its own users. Through the bridge, it shares the quota of v3.
+/// v2 has its own budget, and its writes are by root. Through the bridge, it shares the quota of v3.
 const V2_TABLE: &str = "
     -                    | v2-same v2-new  v2-long v2-large v2-refresh v2-delete
     healthy              | ok      ok      ok      large    ok         ok
@@ -115,11 +116,10 @@ fn put_of_long_key(bytes: usize) -> Put {
 }
 
 async fn run_write(member: &Arc<Member>, caller: &Caller, name: &str) -> &'static str {
+    let author = V2Author { principal: Principal::Certificate("root".into()), ..V2Author::default() };
+    let root = V2Writer { author, caller: V2Caller::Certificate("root".into()) };
     let v2_write = async |write, ttl| {
-        member
-            .v2_write(&V2Writer::default(), write, ttl)
-            .await
-            .map(|reply| drop(reply.result.expect("valid in this tree")))
+        member.v2_write(&root, write, ttl).await.map(|reply| drop(reply.result.expect("valid in this tree")))
     };
     let set = |path: &str, value: Vec<u8>, refresh| Write::Set {
         path: v2::Path::clean(path),
