@@ -575,9 +575,10 @@ impl Member {
             (Arc::downgrade(&self.node.peers), Arc::clone(&self.node.peers.needs_lookup));
         let (shared, tls) = (Arc::clone(&self.node.shared), self.node.handles.peer_tls.clone());
         self.peers.spawn(async move {
+            // With signed tokens, the first ends at once.
+            let tasks = async { tokio::join!(fetching, key_lookup::run(peers, &needs_lookup, tls)) };
             tokio::select! {
-                () = fetching => {}
-                () = key_lookup::run(peers, &needs_lookup, tls) => {}
+                ((), ()) = tasks => {}
                 () = shared.wait_stopping() => {}
             }
         });
