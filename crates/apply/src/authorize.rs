@@ -37,9 +37,11 @@ pub struct NodeCondition {
 impl Authorizer<'_> {
     /// Checks whether `author` may execute this command now, by the users of both APIs.
     pub fn check(&self, author: &Author, command: &Command) -> Result<Option<NodeCondition>, AuthOpError> {
-        authorize(self.auth, self.leases, author, command)?;
         // A v2 command without such an author is internal, or was checked before it was proposed, at an earlier level.
-        let Author::V2(author) = author else { return Ok(None) };
+        let Author::V2(author) = author else {
+            return authorize(self.auth, self.leases, author, command).map(|()| None);
+        };
+        authorize(self.auth, self.leases, &author.v3_user().unwrap_or_default(), command)?;
         let bridge = match command {
             Command::BridgedV2 { prefix, .. } => Some(prefix),
             _ => author.bridge_prefix.as_ref(),
@@ -57,7 +59,8 @@ impl Authorizer<'_> {
             }
             Command::V2Auth(_) if users.permits(&author.principal, &Access::Root) => Ok(None),
             Command::V2Auth(_) => Err(AuthOpError::Denied),
-            // This is a write of a v3 client. It was refused above if v3 has users.
+            // The rest are writes of v3 clients, which the users of v2 govern only while v3 has none.
+            _ if self.auth.is_enabled() => Ok(None),
             _ => {
                 let permissions = users.bridge_permissions(&author.principal, self.guest_rights);
                 authorize_keys(&permissions, self.leases, command).map(|()| None)

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
-use crate::Identity;
 use crate::v2::{Path, Write};
 use crate::v2auth::Access;
+use crate::{Author, Identity};
 
 /// What a caller has proven. It has no password, so it can enter the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +41,16 @@ pub struct V2Author {
     pub recursive: bool,
     /// For a write of a v3 client, the prefix of the bridge, whose keys v2's own users guard.
     pub bridge_prefix: Option<Bytes>,
+}
+
+impl V2Author {
+    /// The user of v3 who has sent a v3 write to a member with the bridge.
+    pub fn v3_user(&self) -> Option<Author> {
+        match (&self.principal, &self.bridge_prefix) {
+            (Principal::Token(login), Some(_)) => Some(Author::User(login.clone())),
+            _ => None,
+        }
+    }
 }
 
 /// What a request can reach at its path.

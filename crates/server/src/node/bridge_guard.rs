@@ -25,11 +25,9 @@ impl Node {
         V2Users::new(&state.auth, &state.v2_auth, self.v2_bridge.key_layout())
     }
 
-    /// The bridge, if its keys are guarded as soon as v2 has users. This member may not know of those yet.
+    /// The bridge, if its keys are guarded whenever only v2 has users. This member may not know of that yet.
     pub(crate) fn guardable_bridge(&self) -> Option<&Layout> {
-        self.v2_bridge
-            .key_layout()
-            .filter(|_| self.config.auth.require_v2_root && !self.state.load().auth.is_enabled())
+        self.v2_bridge.key_layout().filter(|_| self.config.auth.require_v2_root)
     }
 
     /// The bridge, if its keys are guarded.

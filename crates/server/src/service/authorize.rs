@@ -38,7 +38,10 @@ impl Member {
         caller: &'a Caller,
         consistency: Consistency,
     ) -> Result<Cow<'a, Caller>, ApiError> {
-        if self.node.guardable_bridge().is_some() && V2Caller::from_v3_password(caller).is_some() {
+        if self.node.guardable_bridge().is_some()
+            && !self.node.state.load().auth.is_enabled()
+            && V2Caller::from_v3_password(caller).is_some()
+        {
             // Boxed, so that other reads need no memory for it.
             Box::pin(self.wait_for_consistency(consistency)).await?;
         }

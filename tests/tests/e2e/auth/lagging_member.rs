@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, LinkState};
 use ::tests::http1::{LineStream, encode_request};
-use ::tests::json::base64;
+use ::tests::json::{base64, call_v3};
 use ::tests::metrics::wait_metric;
 use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context as _, ensure};
@@ -35,7 +35,7 @@ fn at_both_levels(flags: &[&str], test: fn(&Cluster) -> anyhow::Result<()>) -> a
     Ok(())
 }
 
-/// Each line has the expected status, the login or a dash, the method, the target, and possibly a body. All requests are sent
+/// Each line has the expected status, a login, a token or a dash, the method, the target, and possibly a body. All requests are sent
 /// before `meanwhile` runs.
 fn expect_around(
     cluster: &Cluster,
@@ -50,9 +50,9 @@ fn expect_around(
             anyhow::bail!("incomplete: {line}")
         };
         let mut headers = vec![("Content-Type".to_owned(), "application/json".to_owned())];
-        headers.extend(
-            (*login != "-").then(|| ("Authorization".to_owned(), format!("Basic {}", base64(login)))),
-        );
+        let credentials =
+            if login.contains(':') { format!("Basic {}", base64(login)) } else { (*login).to_owned() };
+        headers.extend((*login != "-").then(|| ("Authorization".to_owned(), credentials)));
         let request = encode_request(method, target, &headers, Some(body.concat().as_bytes()));
         let stream = LineStream::open(cluster.member(member).address(), &request, TIMEOUT)?;
         sent.push((line, status.parse::<u16>()?, stream));
@@ -224,6 +224,32 @@ fn v3_clients_of_the_bridge_see_acknowledged_changes_of_v2_users() -> anyhow::Re
             &format!(
                 "200 - {open}\n403 root:old {bridged}\n403 root:old {read}\n200 root:new {bridged}\n200 root:new {read}"
             ),
+        )
+    })
+}
+
+#[test]
+fn v3_users_of_the_bridge_become_guests_when_only_v2_keeps_its_users() -> anyhow::Result<()> {
+    at_both_levels(&[BRIDGE], |cluster| {
+        ctl(cluster, "user add root:old; role add app; role grant-permission app readwrite /app/ --prefix")?;
+        ctl(cluster, "user add app:old; user grant-role app app; auth enable")?;
+        expect(
+            cluster,
+            LAGGING,
+            r#"201 root:old PUT /v2/auth/users/root {"user":"root","password":"old"}
+            200 root:old PUT /v2/auth/enable"#,
+        )?;
+        let login = json!({"name": "app", "password": "old"});
+        let reply = call_v3(cluster.member(LAGGING).address(), "auth/authenticate", &login)?;
+        let token = reply["token"].as_str().context("no token")?;
+        let call = |method: &str, key: &str| format!("POST /v3/kv/{method} {}", json!({"key": base64(key)}));
+        let (own, other) = (call("put", "/app/a"), call("put", "other"));
+        expect(cluster, LAGGING, &format!("200 {token} {own}\n403 {token} {other}\n400 - {own}"))?;
+        expect_while_lagging(
+            cluster,
+            || ctl(cluster, "auth disable"),
+            &format!(r#"200 {token} POST /v3/kv/range {{"key":"{}","serializable":true}}"#, base64("/app/a")),
+            &format!("403 {token} {own}\n403 - {own}\n200 {token} {other}\n200 - {other}"),
         )
     })
 }

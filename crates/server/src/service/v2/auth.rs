@@ -84,7 +84,11 @@ impl Member {
 
     /// Like [`Self::require_v2_root`], for a write of v3, which is applied without a check while v3 has no users.
     pub(crate) async fn require_current_v2_root(&self, caller: &api::Caller) -> Result<(), ApiError> {
-        if self.node.config.auth.require_v2_root && !self.node.state.load().auth.is_enabled() {
+        let has_only_v3_users = {
+            let state = self.node.state.load();
+            state.auth.is_enabled() && !state.v2_auth.is_enabled()
+        };
+        if self.node.config.auth.require_v2_root && !has_only_v3_users {
             self.catch_up().await?;
         }
         self.require_v2_root(caller).await

@@ -37,7 +37,11 @@ impl Member {
                 let Some(bridge) = self.node.guardable_bridge().filter(|_| changes_keys) else {
                     return Ok(author);
                 };
-                let principal = self.authenticate_on_bridge(caller).await?;
+                let principal = match author {
+                    // This member may have missed that v3 has no users any more.
+                    Author::User(login) => Principal::Token(login),
+                    _ => self.authenticate_on_bridge(caller).await?,
+                };
                 V2Author { principal, bridge_prefix: Some(bridge.prefix().clone()), ..V2Author::default() }
             }
         };
@@ -72,7 +76,8 @@ impl Member {
         let author = self.identify_author(origin, command).await?;
         match self.node.authorize_command(&author, command) {
             Ok(_) if self.fits_cluster_level(&author) => Ok(author),
-            Ok(None) => Ok(Author::Nobody),
+            Ok(None) if let Author::V2(author) = &author => Ok(author.v3_user().unwrap_or_default()),
+            Ok(None) => Ok(author),
             Ok(Some(condition)) => self.check_v2_node(condition).await.map(|()| Author::Nobody),
             // Users or roles have just changed. A signed token keeps its revision, and stays refused.
             Err(AuthOpError::OldRevision) if self.identify_author(origin, command).await? != author => {
