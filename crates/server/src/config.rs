@@ -195,8 +195,8 @@ pub struct AuthConfig {
     pub initial_root_password: Option<InitialRootPassword>,
     /// Whether saving a snapshot needs the root of v2 while only v2 has users.
     pub require_v2_root: bool,
-    /// Whether every client needs a certificate.
-    pub requires_certificates: bool,
+    /// Whether the peer port admits callers that the client port keeps out, by its address or by certificates.
+    pub is_peer_port_more_open: bool,
 }
 
 /// The password that root gets in each API whose authentication is off.

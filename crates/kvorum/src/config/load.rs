@@ -46,8 +46,8 @@ impl Config {
             bitnami::ignored_settings(&config.data_dir, bitnami::DATA_DIR.as_ref(), environment);
         discovery::read_settings(settings, &mut config.startup)?;
         config.server.auth.initial_root_password = root_password::read(settings);
-        config.server.auth.requires_certificates =
-            config.client_security.requires_certificates(&config.listen_client_urls);
+        config.server.auth.is_peer_port_more_open = config.peer_security.audience(&config.listen_peer_urls)
+            > config.client_security.audience(&config.listen_client_urls);
         if config.startup.rejoins {
             config.check_rejoin()?;
         }

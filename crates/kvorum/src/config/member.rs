@@ -97,7 +97,7 @@ pub(super) fn server_config(
             bcrypt_cost: tokens::valid_bcrypt_cost(u64_flag(settings, "bcrypt-cost")),
             initial_root_password: None,
             require_v2_root: bool_flag(settings, "require-v2-root"),
-            requires_certificates: false,
+            is_peer_port_more_open: false,
         },
     })
 }

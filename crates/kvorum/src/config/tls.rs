@@ -60,6 +60,14 @@ pub enum SecurityError {
     },
 }
 
+/// Who can connect to a port. Each is more than the one before.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Audience {
+    CertificateHolders,
+    ThisMachine,
+    Anybody,
+}
+
 /// Flags that contradict each other.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsFlagError {
@@ -254,6 +262,16 @@ impl Security {
 
     pub(crate) fn requires_certificates(&self, urls: &[MemberUrl]) -> bool {
         urls.iter().all(|url| url.scheme().is_tls()) && self.trusted_ca.is_some()
+    }
+
+    /// Who can connect to a port with these `listened` URLs.
+    pub(crate) fn audience(&self, listened: &[MemberUrl]) -> Audience {
+        let of_url = |url: &MemberUrl| match admits_other_machines(url) {
+            _ if self.requires_certificates(std::slice::from_ref(url)) => Audience::CertificateHolders,
+            true => Audience::Anybody,
+            false => Audience::ThisMachine,
+        };
+        listened.iter().map(of_url).max().unwrap_or(Audience::CertificateHolders)
     }
 
     /// Whether a certificate has to be generated in the data directory.

@@ -421,6 +421,27 @@ fn protections_are_on_unless_their_flags_turn_them_off() {
 }
 
 #[test]
+fn peer_port_is_more_open_if_it_admits_callers_that_the_client_port_does_not() {
+    let ca = "--trusted-ca-file=ca.pem --cert-file=a.pem --key-file=a.key";
+    let both_cas =
+        &format!("{ca} --peer-trusted-ca-file=ca.pem --peer-cert-file=a.pem --peer-key-file=a.key");
+    for (client, peer, flags, expect) in [
+        ("http://127.0.0.1", "http://127.0.0.1", "", false),
+        ("http://0.0.0.0", "http://0.0.0.0", "", false),
+        ("http://127.0.0.1", "http://0.0.0.0", "", true),
+        ("http://127.0.0.1:1,http://10.0.0.1", "http://10.0.0.1", "", false),
+        ("https://0.0.0.0", "http://127.0.0.1", ca, true),
+        ("http://127.0.0.1:1,https://10.0.0.1", "http://10.0.0.1", ca, true),
+        ("https://0.0.0.0", "https://0.0.0.0", both_cas, false),
+    ] {
+        let line = format!(
+            "--listen-client-urls={client}:2379 --advertise-client-urls=http://a:2379 --listen-peer-urls={peer}:2380 {flags}"
+        );
+        assert_eq!(parse_config(&line).expect(&line).server.auth.is_peer_port_more_open, expect, "{line}");
+    }
+}
+
+#[test]
 fn conflicting_settings_get_etcd_error_texts() {
     let table = [
         (

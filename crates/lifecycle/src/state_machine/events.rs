@@ -43,8 +43,8 @@ pub struct Observation {
     pub site: Option<MemberSite>,
     /// Whether the level of its cluster can record that.
     pub has_sites_level: bool,
-    /// Whether only members reach its peer port, or its clients need no password or certificate. A sole member that has lost its
-    /// data knows no URL and no key of its cluster, so only then can that cluster tell it to stop.
+    /// Whether only members reach its peer port, or whoever does could also delete all keys through its client port. A sole member
+    /// that has lost its data knows no URL and no key of its cluster, so only then can that cluster tell it to stop.
     pub trusts_unknown_peers: bool,
 }
 

@@ -137,11 +137,11 @@ impl PeerMonitor<'_> {
         seen.site.clone_from(&node.config.cluster.site);
         let replicated = node.state.load();
         seen.has_sites_level = replicated.level() >= types::SITES_LEVEL;
-        let keeps_clients_out = replicated.auth.is_enabled()
+        let protects_keys_from_peer_port = replicated.auth.is_enabled()
             || replicated.v2_auth.is_enabled()
-            || node.config.auth.requires_certificates;
+            || node.config.auth.is_peer_port_more_open;
         seen.trusts_unknown_peers =
-            !keeps_clients_out || !node.handles.is_peer_port_open.load(Ordering::Relaxed);
+            !protects_keys_from_peer_port || !node.handles.is_peer_port_open.load(Ordering::Relaxed);
         seen
     }
 
