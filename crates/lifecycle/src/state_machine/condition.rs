@@ -16,6 +16,14 @@ const NO_LEADER_DELAY: Duration = Duration::from_secs(10);
 /// A reason for waiting is logged again after this time.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
+/// What the member has found out about other processes.
+#[derive(Clone, Copy)]
+pub(super) struct PeerFindings {
+    pub(super) has_split_brain: bool,
+    /// Anybody can cause this, so it only adds to a reason.
+    pub(super) refuses_unknown_caller: bool,
+}
+
 pub(super) struct ConditionReporter {
     /// The last reason that was logged, and when.
     logged: (String, Instant),
@@ -33,7 +41,7 @@ impl ConditionReporter {
         seen: &Observation,
         decision: &Decision,
         leaderless_for: Option<Duration>,
-        has_split_brain: bool,
+        PeerFindings { has_split_brain, refuses_unknown_caller }: PeerFindings,
     ) -> MemberCondition {
         let conflict = match decision {
             _ if seen.own.records().is_ahead => Some(MemberState::Waiting.because(
@@ -74,6 +82,9 @@ impl ConditionReporter {
             {
                 ". A member that was restored after others had served joins only while those have a quorum. Start them, or finish \
                  the restore on every member. If one of them is lost, run `kvorum recover` beside another"
+            } else if is_lasting && refuses_unknown_caller {
+                ". It refuses a caller whose key it cannot look up. If its peers were replaced or moved while it was away, restart \
+                 it with the current members in --initial-cluster"
             } else if is_lasting {
                 moved_member_hint(&seen.own, &seen.answers)
             } else {

@@ -59,6 +59,8 @@ pub(super) struct Pins {
     wanted_at: Option<Instant>,
     /// When one was last refused.
     refused_at: Option<Instant>,
+    /// When a request was last refused for which no key is pinned.
+    unknown_at: Option<Instant>,
     /// When an announcement has last needed one. The URLs of former members are then asked too.
     pub(super) announced_at: Option<Instant>,
     /// When the status of each member has last come without a key.
@@ -89,7 +91,15 @@ impl Pins {
         if !is_accepted {
             self.refused_at = Some(now);
         }
+        if proof.is_some() && !keys.contains_key(&member) {
+            self.unknown_at = Some(now);
+        }
         Authentication { is_accepted, needs_lookup }
+    }
+
+    /// Whether a caller that may be a member keeps calling, and no lookup has found its key.
+    pub(super) fn refuses_unknown_caller(&self, now: Instant) -> bool {
+        is_recent(now, self.unknown_at, LOOKUP_TIME)
     }
 
     /// Pins the keys in the answers. Also returns the answers that may confirm an announcement.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use types::MemberId;
 
 use super::announcements::Announcements;
-use super::condition::ConditionReporter;
+use super::condition::{ConditionReporter, PeerFindings};
 use super::lag::LagSampler;
 use super::pins::{Authentication, Lookup, Pins, Verifier};
 use super::quorum::QuorumTracker;
@@ -245,8 +245,11 @@ impl Running {
         }
         actions.extend(self.split_brain.find_rivals(now, &seen, &self.records, &forked));
         let leaderless_for = self.no_leader_since.map(|since| now - since);
-        let condition =
-            self.reporter.condition(now, &seen, &decision, leaderless_for, self.has_split_brain(now));
+        let peers = PeerFindings {
+            has_split_brain: self.has_split_brain(now),
+            refuses_unknown_caller: self.pins.refuses_unknown_caller(now),
+        };
+        let condition = self.reporter.condition(now, &seen, &decision, leaderless_for, peers);
         let condition = super::advice::with_peer_failures(condition, &seen);
         self.peer_failures.clone_from(&condition.peer_failures);
         actions.push(RunAction::Report(condition));

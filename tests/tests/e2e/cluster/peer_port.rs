@@ -4,9 +4,11 @@ use std::fs;
 use std::sync::Arc;
 
 use ::tests::client::runtime;
+use ::tests::http1::{encode_request, send_on_new_connection};
 use ::tests::metrics::wait_metric;
 use ::tests::operator_actions::{add_member, etcdctl_with_retry, member_id, remove_member};
 use ::tests::peer_port::{key_seed, member_headers};
+use ::tests::until;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use http::{Request, Response};
@@ -20,7 +22,7 @@ use tokio::task::JoinSet;
 use transport::{PeerKey, Route, Statement};
 use types::{ClusterId, MemberId};
 
-use crate::cluster::startup::{ALL, config, expect_value, start, write};
+use crate::cluster::startup::{ALL, TIMEOUT, config, expect_value, start, write};
 
 /// Why a route answers anybody. A new route has to be added here.
 fn reason_to_be_public(route: Route) -> Option<&'static str> {
@@ -179,6 +181,36 @@ fn lagging_member_learns_the_key_of_an_unknown_leader_from_a_peer_that_it_knows(
     let id = format!("{:x}", member_id(&cluster, &[1, 2], "m4")?);
     etcdctl_with_retry(&cluster, &[1, 2, new], &["move-leader", &id])?;
     write(&cluster, &[1, 2, new], "second")?;
+    cluster.restart(0)?;
+    expect_value(&cluster, &[0], "second")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn member_that_has_missed_the_replacement_of_all_peers_names_the_flag_that_helps() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?.with_flags(&["--strict-reconfig-check=false"]))?;
+    cluster.member_mut(0).terminate()?;
+    let first = add_member(&mut cluster, &[1, 2])?;
+    let second = add_member(&mut cluster, &[1, 2, first])?;
+    let new = [first, second];
+    for (old, name) in [(1, "m2"), (2, "m3")] {
+        remove_member(&cluster, &new, member_id(&cluster, &new, name)?)?;
+        cluster.member_mut(old).wait_exit()?;
+    }
+    write(&cluster, &new, "second")?;
+    cluster.spawn_member(0)?;
+    let request = encode_request("GET", "/health", &[], None);
+    let health = || send_on_new_connection(cluster.member(0).address(), &request, TIMEOUT).ok();
+    let names_flag =
+        || health().filter(|reply| reply.body_text().contains("current members in --initial-cluster"));
+    until(TIMEOUT, names_flag).context("/health does not name the flag")?;
+
+    cluster.member_mut(0).terminate()?;
+    let current = [0, first, second].map(|number| {
+        let setup = &cluster.member(number).setup;
+        format!("{}={}", setup.name, setup.peer_url())
+    });
+    cluster.member_mut(0).setup.initial_cluster = current.join(",");
     cluster.restart(0)?;
     expect_value(&cluster, &[0], "second")?;
     cluster.mark_passed()
