@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::StatusCode;
 use stdx::{SyncBoxFuture, error_chain};
 use tls::RejectionKind;
 use tokio::sync::watch;
@@ -161,7 +160,6 @@ async fn poll_url(
             }
             // A request can get lost while the member takes over the port from the process that has started it.
             Err(_) if was_opening.is_some_and(|at| at.elapsed() < PEER_TIMEOUT) => {}
-            Err(FetchError::OldVersion) => report(Reply::OldVersion),
             Err(error) => report(Reply::Silent(describe_failure(&url, &error))),
         }
         // A silent machine has had its pause, and may return at any moment.
@@ -231,16 +229,10 @@ fn fetch_status_at<'a>(
         }
         let list = get_members(url, tls, PEER_TIMEOUT).await?;
         // The first answer may have been that of a proxy, while the member behind it was down.
-        let response = get_url(url, path, tls, PEER_TIMEOUT).await?;
-        if let Some(status) = own_status(&response.body) {
+        if let Some(status) = own_status(&get_url(url, path, tls, PEER_TIMEOUT).await?.body) {
             return Ok(status);
         }
-        // etcd does not know the path. Kvorum before 0.4 refuses it, like every path below `/kvorum` that is only for members.
-        if response.status == StatusCode::PRECONDITION_FAILED
-            || response.status == StatusCode::SERVICE_UNAVAILABLE
-        {
-            return Err(FetchError::OldVersion);
-        }
+        // etcd does not know the path.
         let cluster = list.cluster.unwrap_or_default();
         Ok(MemberStatus { phase: Phase::Running, cluster, members: list.members, ..MemberStatus::default() })
     })

@@ -299,7 +299,7 @@ async fn data_dir_of_another_cluster_is_detected() {
 }
 
 #[tokio::test]
-async fn etcd_is_told_from_a_member_of_an_old_version() {
+async fn process_with_members_and_no_status_is_etcd() {
     let ask = async |other_paths: u16| {
         let members = r#"[{"id":5,"peerURLs":["http://a:2"],"name":"a","clientURLs":["http://a:1"]}]"#;
         let address = start_fake_server(Arc::new(move |_, path| match path {
@@ -314,14 +314,10 @@ async fn etcd_is_told_from_a_member_of_an_old_version() {
     for status in [404, 403] {
         assert_eq!(ask(status).await.status(), Some(&etcd), "{status}");
     }
-    // An old member answers 412 when it runs, and 503 while it converts etcd's data.
-    for status in [412, 503] {
-        assert!(matches!(ask(status).await.reply, Reply::OldVersion), "{status}");
-    }
 }
 
 #[tokio::test]
-async fn member_that_returns_behind_a_proxy_is_not_taken_for_etcd_or_an_old_version() {
+async fn member_that_returns_behind_a_proxy_is_not_taken_for_etcd() {
     for of_proxy in [404, 502, 503] {
         let status = MemberStatus { name: Some("a".to_owned()), ..MemberStatus::default() };
         let (body, is_back) = (serde_json::to_string(&status).expect("it is JSON"), AtomicBool::new(false));

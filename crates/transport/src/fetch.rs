@@ -86,9 +86,6 @@ pub enum FetchError {
     /// The response is not valid JSON.
     #[error("the response is not a valid member list")]
     Members(#[from] serde_json::Error),
-    /// The process lists members, and is not etcd, but has no status.
-    #[error("it runs a version before 0.4.0")]
-    OldVersion,
 }
 
 /// How a request has failed before its response began.

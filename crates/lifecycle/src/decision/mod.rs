@@ -168,8 +168,6 @@ pub enum Reply {
     Pending,
     /// It has failed, for this reason.
     Silent(String),
-    /// A member of a version before 0.4 has answered. It does not say what data it has.
-    OldVersion,
     /// A process has answered.
     Status(Box<MemberStatus>),
 }
@@ -207,13 +205,8 @@ pub fn decide(
     backups: &BackupState,
 ) -> Decision {
     let peers = Peers { answers, process: flags.process };
-    let may_begin_history = flags.forces || matches!(directory, DirectoryState::Empty);
-    let old_member = answers.iter().find(|answer| matches!(answer.reply, Reply::OldVersion));
     match directory {
         DirectoryState::Damaged(damage) => Decision::Refuse(RefuseReason::Damaged(damage.clone())),
-        _ if may_begin_history && let Some(answer) = old_member => {
-            Decision::Wait(WaitReason::OldVersion(answer.url.clone()))
-        }
         DirectoryState::Empty => without_data::decide(flags, peers, backups),
         DirectoryState::Etcd => with_data::check_force(flags, None, peers).unwrap_or(Decision::Convert),
         DirectoryState::Intact(own) => with_data::decide(flags, own, peers),
@@ -316,7 +309,7 @@ impl Answer {
     pub fn status(&self) -> Option<&MemberStatus> {
         match &self.reply {
             Reply::Status(status) => Some(status),
-            Reply::Pending | Reply::Silent(_) | Reply::OldVersion => None,
+            Reply::Pending | Reply::Silent(_) => None,
         }
     }
 }

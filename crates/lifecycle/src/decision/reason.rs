@@ -218,11 +218,6 @@ pub enum WaitReason {
     /// A URL with data that does not run yet.
     #[error("{0} is still checking, converting or opening its data directory, or is fenced")]
     NotRunning(String),
-    /// A URL that may have data and a quorum, and does not say so.
-    #[error(
-        "{0} runs a version before 0.4.0, beside which this one cannot run: upgrade that cluster to 0.9.0 first, or stop all its members"
-    )]
-    OldVersion(String),
     /// A URL that has fallen silent.
     #[error(
         "{0} had data of this cluster, and no longer answers. Start it again; to bootstrap an empty cluster without it, \

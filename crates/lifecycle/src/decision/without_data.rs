@@ -306,7 +306,7 @@ fn wait_for_other_cluster(flags: &StartFlags, answer: &Answer) -> Decision {
 fn describe_reply(answer: &Answer) -> String {
     match &answer.reply {
         Reply::Silent(why) => why.clone(),
-        Reply::Pending | Reply::OldVersion | Reply::Status(_) => "it has no data".to_owned(),
+        Reply::Pending | Reply::Status(_) => "it has no data".to_owned(),
     }
 }
 

@@ -257,9 +257,6 @@ impl Survey {
         let (own, name) = (&self.own, describe_member(member));
         let answers =
             || self.answers.iter().flatten().filter(|answer| member.peer_urls.contains(&answer.url));
-        if answers().any(|answer| matches!(answer.reply, Reply::OldVersion)) {
-            return Err(RecoveryRefusal::OldVersion(name));
-        }
         let Some(peer) = answers().filter_map(Answer::status).find(|peer| peer.member != own.member) else {
             let why = answers().find_map(|answer| match &answer.reply {
                 Reply::Silent(why) => Some(format!("cannot reach {}: {why}", answer.url)),
@@ -280,7 +277,7 @@ impl Survey {
             _ if is_lost && (peer.phase == Phase::Fenced || peer.cluster != own.cluster) => Ok(Finding::Lost),
             Phase::Fenced => Err(RecoveryRefusal::Silent(name, "it is fenced, or has failed".to_owned())),
             _ if own.conflicts_with(peer) => Err(RecoveryRefusal::OtherHistory(name)),
-            _ if peer.is_etcd() => Err(RecoveryRefusal::OldVersion(name)),
+            _ if peer.is_etcd() => Err(RecoveryRefusal::RunsEtcd(name)),
             _ if !has_entries(peer) && !peer.has_leader() => Ok(Finding::Empty),
             _ if is_lost && !self.moved.contains(&member.id) => Err(RecoveryRefusal::NotLost(name)),
             Phase::Running => Ok(Finding::Survivor(peer)),

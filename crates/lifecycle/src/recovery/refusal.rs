@@ -45,8 +45,8 @@ pub enum RecoveryRefusal {
     )]
     OtherRecovery(String),
     /// It does not say where its log ends.
-    #[error("{0} runs a version before 0.4.0, whose log cannot be compared; upgrade it first")]
-    OldVersion(String),
+    #[error("{0} runs etcd, whose log cannot be compared; stop it first")]
+    RunsEtcd(String),
     /// The member that has to recover.
     #[error("{0} is the best survivor; run the command beside that member")]
     NotBest(String),

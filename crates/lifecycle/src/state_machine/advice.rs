@@ -50,12 +50,9 @@ impl WaitReason {
             Self::FirstAnswers | Self::BackupListing | Self::PeerListsBackups(_) | Self::NotRunning(_) => {
                 NextStep::None
             }
-            Self::Silent(..)
-            | Self::OldVersion(_)
-            | Self::HadData(_)
-            | Self::NoLeader(_)
-            | Self::Fenced(_)
-            | Self::NoSuccessor => NextStep::StartMembers,
+            Self::Silent(..) | Self::HadData(_) | Self::NoLeader(_) | Self::Fenced(_) | Self::NoSuccessor => {
+                NextStep::StartMembers
+            }
             Self::Blocked(refusal) => refusal.next_step(),
             Self::BackupsUnreadable(_)
             | Self::PeerBackupsUnreadable(_)

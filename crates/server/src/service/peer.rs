@@ -147,7 +147,7 @@ impl PeerApi for PeerApiHandler {
         history: Option<types::HistoryState>,
         handshake: Option<&str>,
     ) -> Result<(), Box<dyn std::error::Error>> {
-        let handshake: Handshake = serde_json::from_str(handshake.ok_or("it runs a version before 0.4.0")?)?;
+        let handshake: Handshake = serde_json::from_str(handshake.ok_or("the request has no handshake")?)?;
         let last_entry = handshake.last_entry;
         self.peers.admit(peer, history, handshake)?;
         // The port is served only when the node exists, so the peer's own stream never comes too early.

@@ -42,9 +42,7 @@ enum RecoverError {
     Damaged(String),
     #[error("this member is fenced: {0}; see Fenced members in docs/operations/startup.md")]
     Fenced(Verdict),
-    #[error(
-        "the member does not reply: it is still starting, hangs, or runs a version before 0.4.0; see its log, and repeat the command"
-    )]
+    #[error("the member does not reply: it is still starting, or hangs; see its log, and repeat the command")]
     NoReply,
     #[error("the recovery was not confirmed, and nothing was changed; answer `yes`, or use --yes")]
     NotConfirmed,

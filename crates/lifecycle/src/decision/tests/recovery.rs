@@ -3,9 +3,7 @@
 use types::{HistoryId, HistoryState, Index, MemberId, RecoveryRecord, Term};
 
 use super::{CLUSTER, HISTORY, answer, bootstrapped, empty, flags, record, restored, running, url};
-use crate::decision::{
-    Answer, BackupState, Decision, DirectoryState, Reply, StartFlags, Verdict, WaitReason, decide,
-};
+use crate::decision::{BackupState, Decision, DirectoryState, StartFlags, Verdict, WaitReason, decide};
 use crate::recovery::{RecoveryRefusal, Survey};
 use crate::status::{MemberStatus, Phase, Successor};
 
@@ -78,21 +76,11 @@ fn recovery_is_refused_for_each_doubt_about_another_member() {
         (Some(restored(2)), true, Err(RecoveryRefusal::OtherHistory(name()))),
         (Some(recovered(2, NEW, &[HISTORY], &[])), true, Err(RecoveryRefusal::OtherHistory(name()))),
         (Some(waiting), true, Err(RecoveryRefusal::OtherRecovery(name()))),
-        (Some(etcd), false, Err(RecoveryRefusal::OldVersion(name()))),
+        (Some(etcd), false, Err(RecoveryRefusal::RunsEtcd(name()))),
     ] {
         let lost: &[u64] = if is_lost { &[2, 3] } else { &[3] };
         assert_eq!(check(running(1, 30), &[(2, second.clone()), (3, None)], lost), expected, "{second:?}");
     }
-}
-
-#[test]
-fn member_of_an_old_version_cannot_be_named_as_lost() {
-    let answers = Some(vec![Answer::new(&url(2), Reply::OldVersion), answer(3, None)]);
-    let survey = Survey { own: running(1, 30), answers, ..Survey::default() };
-    assert_eq!(
-        survey.check(&["m2", "m3"].map(str::to_owned)),
-        Err(RecoveryRefusal::OldVersion("m2".to_owned()))
-    );
 }
 
 #[test]

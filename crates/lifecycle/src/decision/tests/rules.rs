@@ -166,15 +166,6 @@ fn stream_of_an_emptied_member_is_refused_without_a_record_of_its_directory() {
 }
 
 #[test]
-fn no_history_begins_beside_a_member_of_an_old_version() {
-    let answers = [answer(2, empty(2)), Answer::new(&url(3), Reply::OldVersion)];
-    check(&flags(1, false), &DirectoryState::Empty, &answers, "Wait(OldVersion");
-    let intact = DirectoryState::Intact(Box::new(MemberStatus { phase: Phase::Opening, ..running(1, 30) }));
-    check(&StartFlags { forces: true, ..flags(1, false) }, &intact, &answers, "Wait(OldVersion");
-    check_running(&running(1, 30), &answers, "Restart");
-}
-
-#[test]
 fn verdict_comes_only_from_the_own_history_or_its_fork() {
     let own = running(1, 30);
     check_running(&own, &[removal(2, running(2, 40))], "Refuse(Fenced(Removed");
