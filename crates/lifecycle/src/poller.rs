@@ -30,6 +30,8 @@ pub struct StatusPoller {
     tls: Option<Arc<tls::Client>>,
     interval: Duration,
     first_answer_timeout: Duration,
+    /// The time limit for a connection, and then for the response.
+    step_timeout: Duration,
     /// The pause after an answer that [`Self::ask_again_soon`] leaves.
     pause_min: Duration,
     path: String,
@@ -48,6 +50,7 @@ impl StatusPoller {
             tls,
             interval,
             first_answer_timeout,
+            step_timeout: PEER_TIMEOUT,
             pause_min: interval.min(CLOSED_PORT_INTERVAL),
             path,
             sender,
@@ -62,6 +65,14 @@ impl StatusPoller {
     #[must_use]
     pub fn with_election_timeout(self, election: Duration) -> Self {
         Self { first_answer_timeout: (election / 2).clamp(FIRST_ANSWER_TIMEOUT, 2 * PEER_TIMEOUT), ..self }
+    }
+
+    /// Gives a connection, and then its response, this election timeout each, if that is more than usual. So it reaches every member
+    /// that a stream does. A URL is pending for as long as its first answer may come.
+    #[must_use]
+    pub fn with_step_timeout(self, election: Duration) -> Self {
+        let step_timeout = election.max(PEER_TIMEOUT);
+        Self { step_timeout, first_answer_timeout: 2 * step_timeout, ..self }
     }
 
     /// Changes the shortest pause after an answer.
@@ -96,7 +107,7 @@ impl StatusPoller {
             self.sender.send_modify(|answers| answers.push(Answer::new(&url, Reply::Pending)));
             let sender = self.sender.clone();
             let report = move |reply| sender.send_modify(|answers| answers[number].reply = reply);
-            let times = (self.first_answer_timeout, self.interval, self.pause_min);
+            let times = (self.first_answer_timeout, self.step_timeout, self.interval, self.pause_min);
             self.tasks.spawn(poll_url(
                 url,
                 self.path.clone(),
@@ -117,6 +128,7 @@ impl StatusPoller {
     pub fn clear(&mut self) {
         *self = Self {
             first_answer_timeout: self.first_answer_timeout,
+            step_timeout: self.step_timeout,
             pause_min: self.pause_min,
             ..Self::new(self.tls.take(), self.interval)
         };
@@ -137,12 +149,12 @@ async fn poll_url(
     url: String,
     path: String,
     tls: Option<Arc<tls::Client>>,
-    (first_answer_timeout, interval, pause_min): (Duration, Duration, Duration),
+    (first_answer_timeout, step_timeout, interval, pause_min): (Duration, Duration, Duration, Duration),
     mut end_pause: watch::Receiver<()>,
     report: impl Fn(Reply),
 ) {
     let mut asked_at = Instant::now();
-    let mut first = fetch_status_at(&url, &path, tls.as_deref());
+    let mut first = fetch_status_at(&url, &path, tls.as_deref(), step_timeout);
     let mut result = if let Ok(result) = timeout(first_answer_timeout, &mut first).await {
         result
     } else {
@@ -171,7 +183,7 @@ async fn poll_url(
         }
         end_pause.mark_unchanged();
         asked_at = Instant::now();
-        result = fetch_status_at(&url, &path, tls.as_deref()).await;
+        result = fetch_status_at(&url, &path, tls.as_deref(), step_timeout).await;
     }
 }
 
@@ -197,7 +209,7 @@ fn describe_failure(url: &str, error: &FetchError) -> String {
 
 /// Asks the process at the peer URL `url` about itself. It may be etcd.
 pub async fn fetch_status(url: &str, tls: Option<&tls::Client>) -> Result<MemberStatus, FetchError> {
-    fetch_status_at(url, STATUS_PATH, tls).await
+    fetch_status_at(url, STATUS_PATH, tls, PEER_TIMEOUT).await
 }
 
 /// Tells the process at `url` the status of this member, signed for `process`. Returns its status, if it answers.
@@ -221,15 +233,16 @@ fn fetch_status_at<'a>(
     url: &'a str,
     path: &'a str,
     tls: Option<&'a tls::Client>,
+    step_timeout: Duration,
 ) -> SyncBoxFuture<'a, Result<MemberStatus, FetchError>> {
     Box::pin(async move {
         let own_status = |body: &[u8]| parse_status(body).filter(|status| !status.is_etcd());
-        if let Some(status) = own_status(&get_url(url, path, tls, PEER_TIMEOUT).await?.body) {
+        if let Some(status) = own_status(&get_url(url, path, tls, step_timeout).await?.body) {
             return Ok(status);
         }
-        let list = get_members(url, tls, PEER_TIMEOUT).await?;
+        let list = get_members(url, tls, step_timeout).await?;
         // The first answer may have been that of a proxy, while the member behind it was down.
-        if let Some(status) = own_status(&get_url(url, path, tls, PEER_TIMEOUT).await?.body) {
+        if let Some(status) = own_status(&get_url(url, path, tls, step_timeout).await?.body) {
             return Ok(status);
         }
         // etcd does not know the path.

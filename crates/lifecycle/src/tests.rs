@@ -486,21 +486,28 @@ async fn srv_records_give_the_initial_cluster() {
 
 #[tokio::test]
 async fn distant_member_is_not_silent_if_the_election_timeout_allows_for_it() {
+    let (new, election) = (|| StatusPoller::new(None, PEER_TIMEOUT), Duration::from_secs(6));
+    tokio::join!(
+        expect_late_status(new().with_election_timeout(election), Duration::from_millis(1200)),
+        expect_late_status(new().with_step_timeout(election), PEER_TIMEOUT + Duration::from_millis(200)),
+    );
+}
+
+async fn expect_late_status(mut poller: StatusPoller, delay: Duration) {
     let status = MemberStatus { name: Some("far".to_owned()), ..MemberStatus::default() };
     let body = serde_json::to_string(&status).expect("it is JSON");
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     tokio::spawn(async move {
         let (socket, _) = listener.accept().await.expect("a connection");
-        // Reason to sleep: it stands for two round trips of 600 ms.
-        tokio::time::sleep(Duration::from_millis(1200)).await;
+        // Reason to sleep: it stands for the round trips of a connection.
+        tokio::time::sleep(delay).await;
         let service = service_fn(|_| {
             let response = Response::new(http_body_util::Full::new(Bytes::from(body.clone())));
             std::future::ready(Ok::<_, std::convert::Infallible>(response))
         });
         hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(socket), service).await
     });
-    let mut poller = StatusPoller::new(None, PEER_TIMEOUT).with_election_timeout(Duration::from_secs(6));
     poller.clear();
     poller.ask([url]);
     while matches!(poller.answers()[0].reply, Reply::Pending) {

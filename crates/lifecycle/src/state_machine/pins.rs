@@ -16,7 +16,7 @@ use transport::PublicKey;
 use types::{MemberId, MemberRecord};
 
 use crate::MemberStatus;
-use crate::decision::Answer;
+use crate::decision::{Answer, Reply};
 
 /// A lookup lasts so long after its last cause, which is longer than a member takes to repeat a refused request.
 const LOOKUP_TIME: Duration = Duration::from_secs(5);
@@ -110,6 +110,10 @@ impl Pins {
         own: &MemberStatus,
         answers: &'a [Answer],
     ) -> (Lookup, Vec<&'a Answer>) {
+        // A distant member may take longer than a lookup for its first answer.
+        if self.wanted_at.is_some() && answers.iter().any(|answer| matches!(answer.reply, Reply::Pending)) {
+            self.wanted_at = Some(now);
+        }
         let is_announced = is_recent(now, self.announced_at, LOOKUP_TIME);
         if !is_announced && !is_recent(now, self.wanted_at, LOOKUP_TIME) {
             return Default::default();

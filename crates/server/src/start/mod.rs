@@ -574,9 +574,11 @@ impl Member {
         let (peers, needs_lookup) =
             (Arc::downgrade(&self.node.peers), Arc::clone(&self.node.peers.needs_lookup));
         let (shared, tls) = (Arc::clone(&self.node.shared), self.node.handles.peer_tls.clone());
+        let election = self.node.config.raft.election_timeout;
         self.peers.spawn(async move {
             // With signed tokens, the first ends at once.
-            let tasks = async { tokio::join!(fetching, key_lookup::run(peers, &needs_lookup, tls)) };
+            let tasks =
+                async { tokio::join!(fetching, key_lookup::run(peers, &needs_lookup, tls, election)) };
             tokio::select! {
                 ((), ()) = tasks => {}
                 () = shared.wait_stopping() => {}

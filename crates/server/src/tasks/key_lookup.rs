@@ -15,9 +15,15 @@ use crate::state::peer_registry::PeerRegistry;
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 
 /// Streams wait for it, so its runtime must not wait for the disk. It does not keep the database of a stopped member open.
-pub(crate) async fn run(peers: Weak<PeerRegistry>, needs_lookup: &Notify, tls: Option<Arc<tls::Client>>) {
-    let (mut poller, mut is_running) =
-        (StatusPoller::new(tls, CALL_INTERVAL).with_pause_min(PAUSE_MIN), false);
+pub(crate) async fn run(
+    peers: Weak<PeerRegistry>,
+    needs_lookup: &Notify,
+    tls: Option<Arc<tls::Client>>,
+    election: Duration,
+) {
+    let mut poller =
+        StatusPoller::new(tls, CALL_INTERVAL).with_pause_min(PAUSE_MIN).with_step_timeout(election);
+    let mut is_running = false;
     loop {
         tokio::select! {
             () = poller.changed(), if is_running => {}

@@ -243,3 +243,19 @@ fn lookup_asks_only_recorded_urls_and_ends() {
     assert_eq!(machine.look_up(now, &own, &[answer(2, behind)]).urls, BTreeSet::from([url(2), url(3)]));
     assert!(machine.look_up(now + Duration::from_secs(5), &own, &[]).urls.is_empty());
 }
+
+#[test]
+fn lookup_waits_for_the_first_answer_of_a_distant_member() {
+    let (began, own) = (Instant::now(), started(1, running(1, 30)));
+    let mut machine = Process::new(began, own.clone()).machine;
+    let verifier = |pinned: &PublicKey| *pinned == key(2);
+    assert!(machine.authenticate(began, MemberId(2), Some(&verifier)).needs_lookup);
+    let after = |seconds| began + Duration::from_secs(seconds);
+    for seconds in 0..8 {
+        let lookup = machine.look_up(after(seconds), &own, &[Answer::new(&url(2), Reply::Pending)]);
+        assert!(lookup.urls.contains(&url(2)), "after {seconds} s");
+    }
+    let answers = [answer(2, started(2, running(2, 30)))];
+    assert!(machine.look_up(after(8), &own, &answers).has_new_keys);
+    assert!(machine.look_up(after(13), &own, &answers).urls.is_empty());
+}
