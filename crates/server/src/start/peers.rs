@@ -48,12 +48,13 @@ pub(super) fn open_registry(
     identity.process = Some(rand::random());
     identity.rejoins = config.cluster.auto_rejoin
         || config.cluster.auto_replace && membership::is_rejoined_member_id(base.id);
-    let key = load_key(shared.member_dir());
+    let (key, unsaved_seed) = load_key(shared.member_dir());
     identity.key = Some(key.public());
     let life_cycle = Running::new(std::time::Instant::now(), base.id, saved, base.has_left_cluster);
     let registry = PeerRegistry {
         identity,
         key,
+        unsaved_seed: unsaved_seed.into(),
         state: Arc::clone(state),
         shared: Arc::clone(shared),
         wal,
@@ -67,15 +68,19 @@ pub(super) fn open_registry(
     Arc::new(registry)
 }
 
-/// The key in the directory `member_dir`, or else a new one. The peers fetch a new key by themselves, so a full disk stops no start.
-fn load_key(member_dir: Option<&Path>) -> PeerKey {
-    PeerKey::from_seed(&member_dir.and_then(datadir::read_peer_key).unwrap_or_else(|| {
-        let seed = rand::random();
-        if let Some(Err(error)) = member_dir.map(|dir| datadir::write_peer_key(dir, &seed)) {
-            tracing::warn!(%error, "cannot store the key of this member; the next start makes another one");
-        }
-        seed
-    }))
+/// The key in the directory `member_dir`, or else a new one. Also returns its secret if that cannot be stored yet.
+///
+/// The peers fetch a new key by themselves, so a full disk stops no start.
+fn load_key(member_dir: Option<&Path>) -> (PeerKey, Option<[u8; 32]>) {
+    if let Some(seed) = member_dir.and_then(datadir::read_peer_key) {
+        return (PeerKey::from_seed(&seed), None);
+    }
+    let seed = rand::random();
+    let failure = member_dir.and_then(|dir| datadir::write_peer_key(dir, &seed).err());
+    if let Some(error) = &failure {
+        tracing::warn!(%error, "cannot store the key of this member; trying again");
+    }
+    (PeerKey::from_seed(&seed), failure.map(|_| seed))
 }
 
 /// The records in the directory `member_dir`, if they were written on the WAL that has the id `directory`. Without them, the

@@ -21,6 +21,8 @@ pub(crate) struct PeerRegistry {
     /// The part that never changes.
     pub(crate) identity: MemberStatus,
     pub(crate) key: PeerKey,
+    /// The secret of that key, until the disk has room for it.
+    pub(crate) unsaved_seed: Mutex<Option<[u8; 32]>>,
     pub(crate) state: Arc<ReplicatedStateCell>,
     pub(crate) shared: Arc<SharedStatus>,
     pub(crate) wal: WalReader,

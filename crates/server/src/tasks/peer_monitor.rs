@@ -242,12 +242,9 @@ impl PeerMonitor<'_> {
     /// On a full disk the member goes on, and tries again.
     fn save_records(&mut self) {
         let (peers, shared) = (&self.node.peers, &self.node.shared);
-        let unsaved = peers.life_cycle.lock().unsaved_records();
-        let Some((records, dir)) =
-            unsaved.zip(shared.member_dir()).filter(|_| shared.lost_directory().is_none())
-        else {
-            return;
-        };
+        let Some(dir) = shared.member_dir().filter(|_| shared.lost_directory().is_none()) else { return };
+        peers.unsaved_seed.lock().take_if(|seed| datadir::write_peer_key(dir, seed).is_ok());
+        let Some(records) = peers.life_cycle.lock().unsaved_records() else { return };
         let saved = datadir::write_peers(dir, &records.encode());
         match &saved {
             Ok(()) => drop(peers.step(RunEvent::RecordsSaved(records))),

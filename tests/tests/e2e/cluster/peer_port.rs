@@ -174,6 +174,24 @@ fn member_that_has_lost_its_key_and_its_pins_is_accepted_again() -> anyhow::Resu
 }
 
 #[test]
+fn key_that_cannot_be_written_at_the_start_is_stored_later() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?)?;
+    cluster.member_mut(0).terminate()?;
+    let file = cluster.member(0).data_dir().join("member/peer-key");
+    fs::remove_file(&file)?;
+    fs::create_dir(&file)?;
+    cluster.restart(0)?;
+    cluster.member(0).wait_log_text(&["cannot store the key"])?;
+    fs::remove_dir(&file)?;
+    let seed = until(TIMEOUT, || key_seed(cluster.member(0)).ok()).context("the key is not stored")?;
+    assert_eq!(
+        cluster.member(0).peer_status()?["key"],
+        serde_json::to_value(PeerKey::from_seed(&seed).public())?
+    );
+    cluster.mark_passed()
+}
+
+#[test]
 fn lagging_member_learns_the_key_of_an_unknown_leader_from_a_peer_that_it_knows() -> anyhow::Result<()> {
     let mut cluster = start(&config()?.with_flags(&["--strict-reconfig-check=false"]))?;
     cluster.member_mut(0).terminate()?;
