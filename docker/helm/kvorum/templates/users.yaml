@@ -102,6 +102,22 @@ spec:
 Members read this when their container starts, so it needs no rollout. A hook outlives its release, so one without auth.rootSecret empties it.
 */}}
 {{- $storedFile := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-auth-enabled" $fullname) | dig "data" "file" "" }}
+{{- $members := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname }}
+{{- if and $storedFile $members (not (contains "KVORUM_DEFAULT_INITIAL_ROOT_PASSWORD_FILE" (toJson $members.spec))) }}
+{{- $storedFile = "" }}
+---
+# A rollback runs no hook, and authentication may have been disabled since. A restarted member would then never be ready.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $fullname }}-auth-enabled
+  labels: {{- include "kvorum.selector" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation
+data:
+  file: ""
+{{- end }}
 {{- $needsFile := and (include "kvorum.mountsRootSecret" .) (not (include "kvorum.rootPasswordFile" .)) }}
 {{- $file := ternary (include "kvorum.rootPasswordPath" .) "" (not (empty $needsFile)) }}
 {{- if and (ne $file $storedFile) (not .Values.restore.enabled) }}

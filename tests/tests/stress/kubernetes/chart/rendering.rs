@@ -317,3 +317,25 @@ fn parent_values_reach_every_pod() -> anyhow::Result<()> {
         ensure_refused(release.upgrade(r"podLabels.app\.kubernetes\.io/name=x"), "they select the members")
     })
 }
+
+#[test]
+#[ignore = "make test-interop: needs Helm and kube-apiserver"]
+fn setting_that_a_rollback_has_left_is_emptied_until_the_next_job() -> anyhow::Result<()> {
+    with_release(|release| {
+        root_password_file(release, "replicas=3")?;
+        root_password_file(release, "auth.rootSecret=admin")?;
+        release.create(&format!("{CORE}/configmaps"), &auth_enabled_hook(release)?.context("no hook")?)?;
+        release.helm("rollback prod")?;
+
+        root_password_file(release, "auth.rootSecret=admin")?;
+        let hooks = parse_objects(&release.helm("get hooks prod")?)?;
+        let mut files: Vec<_> = hooks
+            .iter()
+            .filter(|hook| hook["metadata"]["name"] == "kv-auth-enabled")
+            .map(|hook| (text(&hook["metadata"]["annotations"]["helm.sh/hook"]), text(&hook["data"]["file"])))
+            .collect();
+        files.sort_unstable();
+        assert_eq!(files, [("post-install,post-upgrade", "/etc/kvorum/root/password"), ("pre-upgrade", "")]);
+        Ok(())
+    })
+}
