@@ -25,6 +25,8 @@ pub enum RecoveryFile {
     Fence,
     /// The operator has renamed that verdict to this, so that an emptied sole member goes on serving.
     Overruled,
+    /// The last start had `--force-new-cluster`, so the next one ignores that flag.
+    Forced,
 }
 
 impl RecoveryFile {
@@ -37,6 +39,7 @@ impl RecoveryFile {
             Self::Successor => "successor",
             Self::Fence => crate::fence::FENCE_FILE,
             Self::Overruled => "overruled",
+            Self::Forced => "forced",
         }
     }
 

@@ -193,7 +193,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Bool,
         "false",
         "Start a new cluster of only this member from its existing data, and remove all other members.\n\
-         Use it only when the quorum is permanently lost. If it removes a voter, the revision jumps and leases end.",
+         Use it only when the quorum is permanently lost. It is ignored if the last start had it too.\n\
+         If it removes a voter, the revision jumps and leases end.",
     ),
     ignored_flag(Unsafe, "unsafe-no-fsync", Bool, "false", "acknowledged writes are always on disk"),
 ];

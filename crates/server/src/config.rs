@@ -79,8 +79,10 @@ pub struct ClusterConfig {
     /// A member that joins must have the same token.
     pub initial_cluster_token: String,
     /// Whether to make this member the only one of its cluster and keep its data, for disaster recovery when the
-    /// other members are permanently lost.
+    /// other members are permanently lost. It is ignored if the last start had [`Self::has_force_flag`].
     pub force_new_cluster: bool,
+    /// Whether the settings have `--force-new-cluster`, even if a restart in place ignores it.
+    pub has_force_flag: bool,
     /// Whether to reject membership changes that would cost the cluster its majority of started members.
     pub strict_reconfig_check: bool,
     /// The maximum number of learners.

@@ -173,7 +173,7 @@ impl Startup {
                 let directory = self.inspect().await?;
                 if let Some(mode) = self.start_on(&directory).await? {
                     if matches!(mode, StartMode::Restart)
-                        && (self.settings.force_new_cluster || self.settings.would_continue_recovery())
+                        && (self.settings.forces() || self.settings.would_continue_recovery())
                     {
                         self.report(
                             MemberState::Recovering,
@@ -361,7 +361,7 @@ impl Startup {
         let settings = conversion::Settings {
             params: &self.settings.params,
             data_dir: &self.settings.data_dir,
-            force_new_cluster: self.settings.force_new_cluster,
+            force_new_cluster: self.settings.forces(),
         };
         Box::pin(conversion::run(staging, settings, &self.conversion))
             .await
@@ -388,7 +388,7 @@ impl Startup {
     fn publish_opening(&self) {
         let mut status = MemberStatus::default();
         (status.name, status.process) = (Some(self.settings.params.name.clone()), Some(self.process));
-        (status.rejoins, status.forces) = (self.settings.rejoins, self.settings.force_new_cluster);
+        (status.rejoins, status.forces) = (self.settings.rejoins, self.settings.forces());
         self.status.send_replace(status);
     }
 
@@ -408,7 +408,7 @@ fn conversion_error(settings: &StartupSettings, error: conversion::Error) -> Sta
 
 fn start_flags(settings: &StartupSettings, planned: BootstrapConfig, process: u64) -> StartFlags {
     let mut flags = StartFlags::new(&settings.params, planned);
-    (flags.rejoins, flags.forces, flags.process) = (settings.rejoins, settings.force_new_cluster, process);
+    (flags.rejoins, flags.forces, flags.process) = (settings.rejoins, settings.forces(), process);
     (flags.successor, flags.has_site) = (settings.successor(), settings.site.is_some());
     flags.kind = settings.kind;
     flags.client_urls.clone_from(&settings.client_urls);

@@ -91,6 +91,16 @@ impl StartupSettings {
         }
     }
 
+    /// Whether this start forces a new cluster. The flag acts only once on a data directory.
+    pub(crate) fn forces(&self) -> bool {
+        self.force_new_cluster && !self.was_forced()
+    }
+
+    /// Whether the last start on the data directory had `--force-new-cluster`.
+    pub fn was_forced(&self) -> bool {
+        RecoveryFile::Forced.exists(&datadir::member_dir(&self.data_dir))
+    }
+
     /// Whether the data directory is fenced, and another start would move it aside and rejoin.
     pub fn would_rejoin(&self) -> bool {
         self.rejoins && self.verdict().is_some_and(Verdict::allows_rejoin)

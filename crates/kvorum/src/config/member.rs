@@ -43,6 +43,7 @@ pub(super) fn server_config(
             site: None,
             initial_cluster_token: settings.value("initial-cluster-token").to_owned(),
             force_new_cluster: bool_flag(settings, "force-new-cluster"),
+            has_force_flag: bool_flag(settings, "force-new-cluster"),
             strict_reconfig_check: bool_flag(settings, "strict-reconfig-check"),
             max_learners: usize_flag(settings, "max-learners"),
             max_level: max_level(settings),

@@ -55,8 +55,6 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The directory of the write-ahead log, if it is separate.
     pub wal_dir: Option<PathBuf>,
-    /// `--force-new-cluster` as the next start will find it, even if a restart in place has ignored it.
-    pub has_force_flag: bool,
     /// The feature gates, for the metric that reports them.
     pub feature_gates: Gates,
     /// The budgets of memory before they were fitted to the memory limit.
@@ -281,7 +279,6 @@ impl Config {
         Ok(Self {
             data_dir: startup.data_dir.clone(),
             wal_dir: startup.wal_dir.clone(),
-            has_force_flag: server.cluster.force_new_cluster,
             feature_gates,
             budgets: MemoryBudgets::new(settings, &server, &gateway_limits),
             shared_settings: SharedSettings::default(),

@@ -12,7 +12,7 @@ use crate::config::Config;
 /// Returns when the member `own` was removed, and may exit.
 pub(crate) async fn wait_for_removal(
     own: MemberStatus,
-    Config { startup: settings, has_force_flag, .. }: &Config,
+    Config { startup: settings, server, .. }: &Config,
     tls: Option<Arc<tls::Client>>,
     condition: &watch::Sender<MemberCondition>,
 ) {
@@ -23,7 +23,8 @@ pub(crate) async fn wait_for_removal(
     loop {
         let urls = lost.urls_to_ask(&poller.answers());
         poller.ask(urls);
-        lost.would_force = *has_force_flag && datadir::has_wal(&settings.data_dir);
+        lost.would_force =
+            server.cluster.has_force_flag && datadir::has_wal(&settings.data_dir) && !settings.was_forced();
         let Some(advice) = lost.reason_to_stay(&poller.answers()) else {
             return tracing::warn!(
                 "this member has lost its data directory and was removed from its cluster, so it exits"

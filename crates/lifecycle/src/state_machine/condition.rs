@@ -82,6 +82,9 @@ impl ConditionReporter {
             {
                 ". A member that was restored after others had served joins only while those have a quorum. Start them, or finish \
                  the restore on every member. If one of them is lost, run `kvorum recover` beside another"
+            } else if seen.has_force_flag {
+                ". It ignores --force-new-cluster, because that flag acts only once. If the others are lost for good, run \
+                 `kvorum recover`"
             } else if is_lasting && refuses_unknown_caller {
                 ". It refuses a caller whose key it cannot look up. If its peers were replaced or moved while it was away, restart \
                  it with the current members in --initial-cluster"

@@ -39,6 +39,8 @@ pub struct Observation {
     pub election: std::time::Duration,
     /// What it answers in a survey of the sites.
     pub health: MemberHealth,
+    /// Whether its settings still have `--force-new-cluster`, which another start would ignore.
+    pub has_force_flag: bool,
     /// Its `--site`.
     pub site: Option<MemberSite>,
     /// Whether the level of its cluster can record that.

@@ -61,7 +61,7 @@ pub(crate) fn read_recovery_plan(member_dir: &Path) -> Result<Option<ForkPlan>, 
 
 /// The plan of `--force-new-cluster` for the member `own`. Applies the entries that are known to be committed.
 ///
-/// Only another voter can have acknowledged writes that this member lacks. Without one, nothing jumps, because the flag may stay set.
+/// Only another voter can have acknowledged writes that this member lacks. Without one, nothing jumps.
 pub(crate) fn plan_forced_start(
     machine: &mut StateMachine,
     wal: &Wal,

@@ -236,6 +236,7 @@ impl Member {
             recovered,
             cluster,
             id,
+            has_forced,
             has_left_cluster,
             has_recovered,
             first_term,
@@ -295,7 +296,7 @@ impl Member {
         let member = Self::start_raft(config, handles, machine, wal, replica, base)?;
         if has_recovered {
             recovery::audit(&member.node);
-        } else if config.cluster.force_new_cluster {
+        } else if has_forced {
             audit::record_history_change(handles.audit.as_ref(), "ForceNewCluster", "--force-new-cluster");
         }
         Ok(member)

@@ -42,6 +42,8 @@ pub(crate) struct OpenedStorage {
     pub(crate) recovered: RecoveredState,
     pub(crate) cluster: ClusterId,
     pub(crate) id: MemberId,
+    /// Whether this start has obeyed `--force-new-cluster`.
+    pub(crate) has_forced: bool,
     /// Whether `--force-new-cluster` has removed other members just now.
     pub(crate) has_left_cluster: bool,
     /// Whether this start has finished a recovery.
@@ -109,15 +111,25 @@ pub(crate) fn open_storage(
         RecoveryFile::Plan.remove(dir)?;
     }
     let removed_before = machine.members().removed_ids().len();
-    if config.cluster.force_new_cluster && has_log && machine.position() != Position::default() {
+    let forces =
+        config.cluster.force_new_cluster && !member_dir.is_some_and(|dir| RecoveryFile::Forced.exists(dir));
+    if forces && has_log && machine.position() != Position::default() {
         // A second fork would end the recovery's announcements. A member that is not in its own list is refused below.
         if let Some(own) = machine.members().get(id).filter(|_| recovery.is_none()) {
             let plan = plan_forced_start(&mut machine, &wal, own, wall_ns)?;
             recovered.hard_state = force_new_cluster(&mut machine, &mut wal, &plan, provisional)?;
         }
-    } else if config.cluster.force_new_cluster {
+    } else if forces {
         // An empty member that expelled the others would take their data with them, after a mistake in --data-dir.
         tracing::warn!("--force-new-cluster has no effect: this member has no data yet; check --data-dir");
+    } else if config.cluster.has_force_flag {
+        tracing::warn!("--force-new-cluster is ignored, because the last start had it too: remove the flag");
+    }
+    // After the fork, so that an interrupted one is repeated, and before any member can join.
+    match member_dir {
+        Some(dir) if !config.cluster.has_force_flag => RecoveryFile::Forced.remove(dir)?,
+        Some(dir) if !RecoveryFile::Forced.exists(dir) => RecoveryFile::Forced.write(dir, &[])?,
+        _ => {}
     }
     if machine.members().is_removed(id) {
         return Err(StartError::Removed { member: id });
@@ -140,6 +152,7 @@ pub(crate) fn open_storage(
         recovered,
         cluster,
         id,
+        has_forced: forces,
         has_left_cluster,
         has_recovered: recovery.is_some(),
         first_term,

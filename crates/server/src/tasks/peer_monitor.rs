@@ -119,6 +119,7 @@ impl PeerMonitor<'_> {
         seen.has_request_expired =
             seen.request.as_ref().is_some_and(|request| wall_ms(&*node.peers.clock) > request.expires_at_ms);
         seen.is_overruled = dir.is_some_and(|dir| RecoveryFile::Overruled.exists(dir));
+        seen.has_force_flag = node.config.cluster.has_force_flag;
         seen.is_replayed = node.shared.applied_index() >= node.shared.commit_index();
         seen.answers = self.poller.answers();
         seen.own = node.peers.status();

@@ -3,6 +3,7 @@
 use ::tests::cluster::{LinkState, Member};
 use ::tests::files::{copy_dir, ensure_unchanged};
 use ::tests::metrics::metric_sum;
+use ::tests::operator_actions::{add_member, register_member};
 use ::tests::{Cluster, revision_clock, until};
 use anyhow::{Context as _, ensure};
 
@@ -10,7 +11,7 @@ use super::clients::{LONG_TTL, grant_with_key};
 use super::{start_named, without_survivor};
 use crate::cluster::startup::{
     ALL, FORCE, REPLACED, TIMEOUT, config, expect_exit, expect_fenced, expect_log, expect_restorable,
-    expect_value, spawn_once_with, start, write,
+    expect_value, lose_volumes, spawn_once_with, start, write,
 };
 use crate::counters::{expect_jump, write_v2};
 use crate::support::renew;
@@ -144,10 +145,14 @@ fn forced_start_jumps_and_ends_leases_only_when_it_removes_a_voter() -> anyhow::
     assert_eq!((renew(member, old)?, renew(member, new)?), (0, LONG_TTL));
     member.client()?.put("key", "forced")?;
 
-    // The flag is still set, and removes only a learner.
-    ::tests::operator_actions::register_member(&mut cluster, &[0], &["--learner"])?;
+    // After a start without it, the flag acts again, and removes only a learner.
+    member.kill()?;
+    member.setup.flags.retain(|flag| flag != FORCE);
+    member.start()?;
+    register_member(&mut cluster, &[0], &["--learner"])?;
     let member = cluster.member_mut(0);
     member.kill()?;
+    member.setup.flags.push(FORCE.to_owned());
     member.start()?;
     let now = write_v2(member, "again")?;
     assert_eq!((now.revision, now.v2_index), (jumped.revision + 1, jumped.v2_index + 1));
@@ -155,5 +160,32 @@ fn forced_start_jumps_and_ends_leases_only_when_it_removes_a_voter() -> anyhow::
     assert_eq!(member.client()?.members()?.len(), 1);
     let before = format!("--rev={}", jumped.revision);
     assert_eq!(cluster.etcdctl(&[0], &["get", "key", &before])?, "key\nfirst\n");
+    cluster.mark_passed()
+}
+
+#[test]
+fn flag_that_stays_in_the_settings_forces_no_member_after_a_power_cut() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?.with_flags(&["--strict-reconfig-check=false"]))?;
+    lose_volumes(&mut cluster, &[1, 2])?;
+    cluster.kill_members(&[0])?;
+    cluster.member_mut(0).setup.flags.push(FORCE.to_owned());
+    cluster.restart(0)?;
+    // This member was given the same settings, although it had no data to force.
+    let copied = register_member(&mut cluster, &[0], &[])?;
+    cluster.member_mut(copied).setup.flags.push(FORCE.to_owned());
+    cluster.restart(copied)?;
+    let all = [0, copied, add_member(&mut cluster, &[0, copied])?];
+
+    for (first, value) in [(0, "second"), (copied, "third")] {
+        let others: Vec<_> = all.into_iter().filter(|number| *number != first).collect();
+        cluster.kill_members(&[first])?;
+        write(&cluster, &others, value)?;
+        cluster.kill_members(&others)?;
+        cluster.spawn_member(first)?;
+        expect_log(cluster.member(first), &["--force-new-cluster is ignored"])?;
+        expect_log(cluster.member(first), &["no quorum", "ignores --force-new-cluster", "kvorum recover"])?;
+        cluster.start_members(&others)?;
+        expect_value(&cluster, &all, value)?;
+    }
     cluster.mark_passed()
 }

@@ -65,7 +65,7 @@ fn check_forced_start(release: &Release) -> anyhow::Result<()> {
     release.run(&force)?;
     release.wait_for_members(1)?;
     release.ensure_keys(2, &["app/key"])?;
-    // It is forced again, as when the value is forgotten.
+    // It starts with the flag again, as when the value is forgotten.
     release.run("kubectl delete pod kvorum-2")?;
     release.wait_for_members(1)?;
     release.ensure_keys(2, &["app/key"])?;
