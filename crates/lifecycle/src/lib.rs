@@ -37,7 +37,7 @@ pub use discovery::DiscoveryError;
 pub use discovery_proxy::discovered_members;
 pub use error::BootstrapError;
 pub use join::{RejoinError, request_identity};
-pub use peer_urls::{align_own_urls, leads_to_this_machine};
+pub use peer_urls::{align_own_urls, has_routable_address, leads_to_this_machine};
 pub use poller::{StatusPoller, announce_status, fetch_status};
 pub use srv::SrvError;
 pub use status::{AdmitError, BackupCheck, Handshake, MemberStatus, PeerRecords, Phase, Successor};

@@ -37,6 +37,12 @@ pub async fn leads_to_this_machine(urls: &[MemberUrl]) -> bool {
     tokio::time::timeout(PEER_TIMEOUT, search).await.unwrap_or(false)
 }
 
+/// Whether the host of `url` has an address that other machines could dial.
+pub async fn has_routable_address(url: &MemberUrl) -> bool {
+    let addresses = tokio::time::timeout(PEER_TIMEOUT, net::resolve_host(url.host())).await;
+    addresses.into_iter().flatten().flatten().any(|address| !address.to_canonical().is_loopback())
+}
+
 impl StartFlags {
     /// Sets [`Self::aliases`] for the members that `answers` list.
     pub async fn resolve_aliases(&mut self, answers: &[Answer]) {

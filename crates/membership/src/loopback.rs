@@ -73,6 +73,15 @@ pub enum LoopbackConflict {
         /// Those of the changed voter.
         remote: String,
     },
+    /// The only voter has to listen at its peer URL first.
+    #[error(
+        "the only voter listens for peers only on loopback, and does not answer at its peer URL {advertised}. First restart it \
+         with that address in --listen-peer-urls"
+    )]
+    Listener {
+        /// Its peer URLs that are not on loopback.
+        advertised: String,
+    },
     /// The request has to name another URL.
     #[error(
         "the member at {remote} could not reach {loopback}. Give the member a peer URL with an address that other hosts reach"

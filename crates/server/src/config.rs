@@ -74,6 +74,8 @@ pub struct ClusterConfig {
     pub name: String,
     /// This member's client URLs. They are published to the cluster at every start.
     pub advertise_client_urls: Vec<String>,
+    /// Whether all of `--listen-peer-urls` are on loopback.
+    pub listens_for_peers_on_loopback: bool,
     /// What this member publishes about its site.
     pub site: Option<MemberSite>,
     /// A member that joins must have the same token.

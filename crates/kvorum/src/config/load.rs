@@ -48,6 +48,8 @@ impl Config {
         config.server.auth.initial_root_password = root_password::read(settings);
         config.server.auth.is_peer_port_more_open = config.peer_security.audience(&config.listen_peer_urls)
             > config.client_security.audience(&config.listen_client_urls);
+        config.server.cluster.listens_for_peers_on_loopback =
+            !config.listen_peer_urls.iter().any(super::urls::admits_other_machines);
         if config.startup.rejoins {
             config.check_rejoin()?;
         }

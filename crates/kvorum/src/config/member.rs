@@ -27,7 +27,7 @@ const REPLAY_BYTES_MAX: u64 = 64 << 20;
 /// second.
 const KEY_INDEX_CACHE_BYTES_MIN: u64 = 1 << 30;
 
-/// [`super::Config::load`] adds the site, root's password, the memory limit and the access to backups. The start adds the
+/// [`super::Config::load`] adds the site, what follows from the ports, root's password, the memory limit and the access to backups. The start adds the
 /// initial cluster.
 pub(super) fn server_config(
     settings: &Settings,
@@ -40,6 +40,7 @@ pub(super) fn server_config(
         cluster: ClusterConfig {
             name: settings.value("name").to_owned(),
             advertise_client_urls: client_urls.iter().map(ToString::to_string).collect(),
+            listens_for_peers_on_loopback: false,
             site: None,
             initial_cluster_token: settings.value("initial-cluster-token").to_owned(),
             force_new_cluster: bool_flag(settings, "force-new-cluster"),

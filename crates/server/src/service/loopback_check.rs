@@ -1,10 +1,11 @@
-//! Refuses a membership change after which a voter on another host would have to reach one on loopback.
+//! Refuses a membership change after which a voter on another host would have to reach one that has its peer URL, or its
+//! listener, on loopback.
 //!
 //! It depends on this machine's addresses, so it runs before the change is proposed, as a part of `--strict-reconfig-check`.
 
 use api::ApiError;
-use membership::{Change, Location, changed_voter, check_loopback, routable_urls};
-use types::MemberRecord;
+use membership::{Change, Location, LoopbackConflict, changed_voter, check_loopback, routable_urls};
+use types::{MemberRecord, MemberUrl};
 
 use crate::member::Member;
 use crate::service::cluster::peer_connectivity;
@@ -17,7 +18,16 @@ impl Member {
         // A learner that runs has found a way, such as a tunnel.
         let is_proven = matches!(change, Change::Promote(id) if peer_connectivity(&self.node, self.id).connected.contains(id));
         let has_loopback = voters.iter().chain([&changed]).any(|voter| routable_urls(voter).is_empty());
-        if !self.node.config.cluster.strict_reconfig_check || is_proven || !has_loopback {
+        if !self.node.config.cluster.strict_reconfig_check || is_proven {
+            return Ok(());
+        }
+        if let [own] = &voters[..]
+            && own.id == self.id
+            && changed.id != self.id
+        {
+            self.check_peer_listener(own, changed.clone()).await.map_err(ApiError::loopback_peer_url)?;
+        }
+        if !has_loopback {
             return Ok(());
         }
         let mut located = Vec::new();
@@ -26,6 +36,35 @@ impl Member {
             located.push(locate(voter, is_this_member).await);
         }
         check_loopback(&locate(changed, false).await, &located).map_err(ApiError::loopback_peer_url)
+    }
+
+    /// The only voter loses its quorum to a second one that cannot reach it. Among more voters, the quorum shows that they can.
+    async fn check_peer_listener(
+        &self,
+        own: &MemberRecord,
+        added: MemberRecord,
+    ) -> Result<(), LoopbackConflict> {
+        let urls = routable_urls(own);
+        if !self.node.config.cluster.listens_for_peers_on_loopback || urls.is_empty() {
+            return Ok(());
+        }
+        let is_remote = locate(added, false).await.1 == Location::OtherHost;
+        if !is_remote && urls.len() < own.peer_urls.len() {
+            return Ok(());
+        }
+        // A proxy or a tunnel may lead from its peer URL to loopback.
+        for url in &urls {
+            if is_remote && !lifecycle::has_routable_address(url).await {
+                continue;
+            }
+            let status = lifecycle::fetch_status(url.as_str(), self.node.handles.peer_tls.as_deref()).await;
+            if status.is_ok_and(|status| status.process == self.node.peers.identity.process) {
+                return Ok(());
+            }
+        }
+        Err(LoopbackConflict::Listener {
+            advertised: urls.iter().map(MemberUrl::as_str).collect::<Vec<_>>().join(","),
+        })
     }
 }
 

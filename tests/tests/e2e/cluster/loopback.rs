@@ -34,3 +34,27 @@ fn voter_on_another_host_is_refused_beside_a_member_on_loopback() -> anyhow::Res
     client.put("key", "the quorum is kept")?;
     cluster.mark_passed()
 }
+
+#[test]
+fn second_voter_is_refused_while_the_first_listens_only_on_loopback() -> anyhow::Result<()> {
+    const ADVERTISED: &str = "http://[fe80::beef]:2380";
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    let (client, loopback) = (cluster.member(0).client()?, cluster.member(0).setup.peer_url());
+    let id = format!("{:x}", client.member_id()?);
+    let move_to =
+        |urls: &str| cluster.etcdctl(&[0], &["member", "update", &id, &format!("--peer-urls={urls}")]);
+    let add = |url: &str| cluster.etcdctl(&[0], &["member", "add", "two", &format!("--peer-urls={url}")]);
+    let (both, local) = (&format!("{ADVERTISED},{loopback}")[..], "http://127.0.0.1:1");
+    for (own, added) in [(ADVERTISED, OTHER_HOST), (ADVERTISED, local), (both, OTHER_HOST)] {
+        move_to(own)?;
+        let error = format!("{:#}", add(added).err().context("it was accepted")?);
+        ensure!(
+            [REFUSAL, ADVERTISED, "--listen-peer-urls"].iter().all(|text| error.contains(text)),
+            "{error}"
+        );
+        client.put("key", "the quorum is kept")?;
+    }
+    // A voter on this machine can use the URL on loopback.
+    add(local)?;
+    cluster.mark_passed()
+}
