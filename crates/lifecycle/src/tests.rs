@@ -228,8 +228,7 @@ async fn invalid_initial_cluster_is_refused_with_a_hint() {
 
 #[tokio::test]
 async fn member_that_has_started_cannot_bootstrap_again() {
-    let (_socket, closed) = closed_port();
-    let params = |url: &str| listing(format!("a={url},b={OWN_URL},c={closed}"));
+    let params = |url: &str| listing(format!("a={url},b={OWN_URL}"));
     let start_beside = async |status: fn(BootstrapConfig) -> MemberStatus| {
         let url = fake_member(|url| status(config_from_flags(&params(url)))).await;
         (decide_start(&params(&url), DirectoryState::Empty).await, url)
@@ -242,7 +241,7 @@ async fn member_that_has_started_cannot_bootstrap_again() {
     })
     .await;
     let Decision::Bootstrap(initial) = decision else { panic!("{decision:?}") };
-    assert_eq!((initial.members.len(), initial.joins), (3, false));
+    assert_eq!((initial.members.len(), initial.joins), (2, false));
     let own = initial.members.iter().find(|member| member.name == "b").expect("found");
     assert_eq!(own.id, initial.member);
 

@@ -30,27 +30,18 @@ pub(crate) fn unlisted(settings: &StartupSettings) -> BackupState {
 
 /// Lists the directories and buckets. `members` are the initial ones.
 pub(crate) async fn list(settings: &StartupSettings, members: &[MemberRecord]) -> BackupState {
-    let (mut first_location, mut writers) = (None, BTreeSet::new());
     for path in locations(settings) {
         let (location, path, access) =
             (path.display().to_string(), path.clone(), settings.backup_access.clone());
         let planned = PlannedCluster::new(members, &settings.params.token);
-        let search = move || planned.backup_writers_in(&Location::open(&path, &access)?);
+        let search = move || planned.has_backups_in(&Location::open(&path, &access)?);
         match tokio::task::spawn_blocking(search).await.map_err(io::Error::from).flatten() {
-            Ok(found) if found.is_empty() => {}
-            Ok(found) => {
-                first_location.get_or_insert(location);
-                writers.extend(found);
-            }
-            Err(_) if first_location.is_some() => {}
+            Ok(false) => {}
+            Ok(true) => return BackupState::Found { location, command: restore_command(settings, members) },
             Err(error) => return BackupState::Unreadable(format!("{location}: {error}")),
         }
     }
-    first_location.map_or(BackupState::None, |location| BackupState::Found {
-        location,
-        command: restore_command(settings, members),
-        writers,
-    })
+    BackupState::None
 }
 
 /// The cluster that the flags would bootstrap.
@@ -72,8 +63,8 @@ impl PlannedCluster {
         Self { id: membership::cluster_id(&ids), members: before_tls.chain(ids).collect(), peer_urls }
     }
 
-    /// The members whose files in `location` count as backups of this cluster.
-    fn backup_writers_in(&self, location: &Location) -> io::Result<BTreeSet<MemberId>> {
+    /// Whether files in `location` count as backups of this cluster.
+    fn has_backups_in(&self, location: &Location) -> io::Result<bool> {
         let files = match location.list("") {
             Err(error)
                 if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind())
@@ -104,8 +95,7 @@ impl PlannedCluster {
                 None => continue,
             };
         }
-        writers.retain(|writer| own.contains(writer) || !foreign.contains(writer));
-        Ok(writers)
+        Ok(writers.iter().any(|writer| own.contains(writer) || !foreign.contains(writer)))
     }
 
     /// Whether `found` is this cluster, or what has become of it.

@@ -88,7 +88,7 @@ pub async fn check_backups(settings: &StartupSettings) -> Result<Option<String>,
         BackupState::Unreadable(why) => Ok(Some(format!(
             "this member has no data, and cannot bootstrap a cluster until it can list the backups: {why}"
         ))),
-        BackupState::Found { location, command, .. } if is_listed && flags.would_bootstrap_alone() => {
+        BackupState::Found { location, command } if is_listed && flags.would_bootstrap_alone() => {
             Err(refusal(&settings, RefuseReason::BackupsExist { location, command }))
         }
         BackupState::Found { location, .. } => Ok(Some(format!(

@@ -8,6 +8,7 @@ mod lag;
 pub mod links;
 mod member;
 mod packet_link;
+mod partial_bootstrap;
 mod proxy;
 pub mod sites;
 mod tls;

@@ -13,7 +13,7 @@ mod tests;
 mod with_data;
 mod without_data;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, MemberId, MemberRecord};
@@ -48,10 +48,6 @@ pub struct StartFlags {
     pub members: Vec<MemberRecord>,
     /// For a URL in the flags, the URL with the same address that a running cluster has recorded.
     pub aliases: BTreeMap<String, String>,
-    /// The URLs whose last answer to this process had data of that cluster.
-    pub seen_with_data: BTreeSet<String>,
-    /// The URLs that have reported backups of that cluster, and have not taken that back.
-    pub seen_with_backups: BTreeSet<String>,
     /// Whether a running member of that cluster has looked for a peer at this process.
     pub is_called_by_cluster: bool,
     /// `--initial-cluster-state=existing`.
@@ -133,8 +129,6 @@ pub enum BackupState {
         location: String,
         /// The command that restores this member from them.
         command: String,
-        /// The members that have written them.
-        writers: BTreeSet<MemberId>,
     },
 }
 
@@ -252,22 +246,6 @@ impl StartFlags {
     /// Whether the member, if it has no data, would bootstrap a cluster without asking anybody.
     pub fn would_bootstrap_alone(&self) -> bool {
         self.members.len() == 1 && !self.must_exist && self.successor.is_none()
-    }
-
-    /// Updates [`Self::seen_with_data`] and [`Self::seen_with_backups`]. A member that falls silent still has both.
-    pub fn remember(&mut self, answers: &[Answer]) {
-        for (answer, peer) in (Peers { answers, process: self.process }).statuses() {
-            if peer.has_data() && peer.cluster == self.cluster {
-                self.seen_with_data.insert(answer.url.clone());
-            } else if peer.phase != crate::Phase::Opening {
-                self.seen_with_data.remove(&answer.url);
-            }
-            if peer.backups == BackupCheck::Found && peer.cluster == self.cluster {
-                self.seen_with_backups.insert(answer.url.clone());
-            } else if peer.backups == BackupCheck::Absent && peer.phase != crate::Phase::Opening {
-                self.seen_with_backups.remove(&answer.url);
-            }
-        }
     }
 
     /// The peer URLs of the other initial members, and those of the successor.

@@ -182,29 +182,29 @@ pub enum WaitReason {
     #[error(
         "{0} has no data, but has backups of this cluster, so no empty cluster is bootstrapped. If all members have lost their \
          data, stop them, and restore each from those backups, as the log of that member says. To start an empty cluster on \
-         purpose, move those backups away while that member runs, or stop it and restart this member"
+         purpose, move those backups away"
     )]
     PeerHasBackups(String),
-    /// The others have bootstrapped a cluster while this member, which has the backups, was down.
-    #[error(
-        "this member has no data, and has never run in the cluster at {url}, but {location} has backups of an earlier cluster, \
-         so the others have probably bootstrapped an empty one. To get the data back, stop all members, move their data \
-         directories aside, and run `{command}` for each member. To join the new cluster on purpose, move those backups away"
-    )]
-    BootstrappedBesideBackups {
-        /// A member of the new cluster.
-        url: String,
-        /// The directory, or the bucket and the prefix.
-        location: String,
-        /// The command that restores this member.
-        command: String,
-    },
     /// A refusal that other members can still make unnecessary.
     #[error(transparent)]
     Blocked(RefuseReason),
     /// A URL, and why it does not answer.
     #[error("{0} may have data, and cannot be asked: {1}")]
     Silent(String, String),
+    /// Nothing tells a first start from the loss of all other volumes, so the advice for a cluster that has run comes first.
+    #[error(
+        "{url} may have data, and cannot be asked: {cause}. If this cluster has run before, start {name}, and if no majority has \
+         data, run `kvorum recover` beside it. A new cluster needs all initial members. Only if this is the first start and {name} \
+         cannot come, remove it from --initial-cluster on every member, or use a new discovery token"
+    )]
+    InitialMemberSilent {
+        /// Its name.
+        name: String,
+        /// Its peer URLs.
+        url: String,
+        /// Why it does not answer.
+        cause: String,
+    },
     /// A URL, and the name that should answer there.
     #[error(
         "the process at {0} does not answer as {1:?}; check --initial-cluster, and what its host names resolve to"
@@ -218,12 +218,6 @@ pub enum WaitReason {
     /// A URL with data that does not run yet.
     #[error("{0} is still checking, converting or opening its data directory, or is fenced")]
     NotRunning(String),
-    /// A URL that has fallen silent.
-    #[error(
-        "{0} had data of this cluster, and no longer answers. Start it again; to bootstrap an empty cluster without it, \
-         restart this member"
-    )]
-    HadData(String),
     /// It lists only itself.
     #[error(
         "this member has already been bootstrapped: its cluster has grown, and still runs. Mount its volume, or replace \

@@ -1,14 +1,13 @@
 //! The decision for an empty data directory.
 //!
 //! INVARIANT: it never takes an id that an answering member has seen run.
-//! INVARIANT: it bootstraps a new cluster only if no answering member has data, and a majority says that it has none. A member
-//! that can rejoin needs that from all. One whose data a recovery has replaced never does.
-//! INVARIANT: it bootstraps no cluster beside backups that it has, or that another member has reported.
+//! INVARIANT: it bootstraps a new cluster only if every initial member says that it has neither data nor backups. One whose data a
+//! recovery has replaced never does.
 
 use stdx::shell_quote;
 use types::{MemberId, MemberRecord};
 
-use super::{Answer, BackupState, Decision, Peers, RefuseReason, Reply, StartFlags, WaitReason, is_majority};
+use super::{Answer, BackupState, Decision, Peers, RefuseReason, Reply, StartFlags, WaitReason};
 use crate::join::check_member_list;
 use crate::status::{BackupCheck, MemberStatus, Phase};
 use crate::{BootstrapConfig, BootstrapError};
@@ -42,16 +41,11 @@ pub(super) fn decide(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState
     }
     let has_run = |id| running.iter().any(|(_, peer)| peer.has_seen_run(id));
     let unused = flags.own_record(newest.1).map(|own| own.id).filter(|id| !has_run(*id));
-    if unused == Some(flags.member)
-        && let Some(reason) = check_earlier_backups(flags, newest, backups)
-    {
-        return Decision::Wait(reason);
-    }
     if flags.rejoins {
         peers.when_all_asked(decide_rejoin(flags, peers, newest, unused))
     } else {
         match decide_join(flags, newest, unused) {
-            // A majority may be empty. After an exit it would forget this member, and bootstrap when that is stopped.
+            // The cluster may have lost its majority, and then takes this member after a recovery.
             Decision::Refuse(reason) if !has_leader && !flags.must_exist => {
                 Decision::Wait(WaitReason::Blocked(reason))
             }
@@ -76,34 +70,6 @@ fn running_members<'a>(flags: &StartFlags, peers: Peers<'a>) -> Vec<Peer<'a>> {
         running.retain(|(_, peer)| flags.own_record(peer).is_some() || peer.cluster == flags.cluster);
     }
     running
-}
-
-/// For an initial member that has never run in the cluster of `peer`: the reason to wait if that cluster has replaced the one in
-/// the backups by an empty one. Backups that cannot be listed keep no member out of a running cluster.
-fn check_earlier_backups(
-    flags: &StartFlags,
-    (answer, peer): Peer<'_>,
-    backups: &BackupState,
-) -> Option<WaitReason> {
-    let has_earlier_data =
-        peer.is_etcd() || peer.is_restored() || peer.parent.is_some() || !peer.awaited.is_empty();
-    if has_earlier_data || peer.cluster != flags.cluster {
-        return None;
-    }
-    match backups {
-        BackupState::None | BackupState::Unreadable(_) => None,
-        BackupState::Unlisted => Some(WaitReason::BackupListing),
-        BackupState::Found { location, command, writers } => {
-            // A late member finds the first backups of the others, if they share the place.
-            let are_of_peers = !writers.contains(&flags.member)
-                && peer.members.iter().any(|member| writers.contains(&member.id));
-            (!are_of_peers).then(|| WaitReason::BootstrappedBesideBackups {
-                url: answer.url.clone(),
-                location: location.clone(),
-                command: command.clone(),
-            })
-        }
-    }
 }
 
 /// With etcd's flags alone, the operator provides the identity.
@@ -220,17 +186,15 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
     if flags.is_called_by_cluster && flags.members.len() == 1 {
         return Decision::Wait(WaitReason::ClusterHasGrown);
     }
-    let has_majority = is_majority(flags.members.len() - absent.len(), flags.members.len());
     match backups {
         BackupState::None => {}
         BackupState::Unlisted => return Decision::Wait(WaitReason::BackupListing),
         BackupState::Unreadable(why) => return Decision::Wait(WaitReason::BackupsUnreadable(why.clone())),
-        BackupState::Found { location, command, .. } => {
+        BackupState::Found { location, command } => {
             let reason = RefuseReason::BackupsExist { location: location.clone(), command: command.clone() };
             // The others may only be slower to start. It exits only where it would have bootstrapped, and no member
             // needs to hear of the backups from it.
-            let waits = !absent.is_empty() && (flags.rejoins || !has_majority)
-                || !flags.seen_with_data.is_empty()
+            let waits = !absent.is_empty()
                 || empty_peers().any(|(_, peer)| peer.backups != BackupCheck::Found)
                 || peers.statuses().any(|(_, peer)| peer.has_data());
             return if waits {
@@ -243,19 +207,14 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
     if let Some((answer, _)) = peers.statuses().find(|(_, peer)| peer.has_data()) {
         return wait_for_other_cluster(flags, answer);
     }
-    if let Some(url) = flags.seen_with_data.first() {
-        return Decision::Wait(WaitReason::HadData(url.clone()));
-    }
-    if let Some(url) = url_with(BackupCheck::Found).or(flags.seen_with_backups.first()) {
+    if let Some(url) = url_with(BackupCheck::Found) {
         return Decision::Wait(WaitReason::PeerHasBackups(url.clone()));
     }
     if let Some(url) = url_with(BackupCheck::Pending) {
         return Decision::Wait(WaitReason::PeerListsBackups(url.clone()));
     }
     match absent.into_iter().next() {
-        // The member that should be there may run, at an address that its name does not resolve to yet.
-        Some(reason @ WaitReason::OtherName(..)) => Decision::Wait(reason),
-        Some(reason) if flags.rejoins || !has_majority => Decision::Wait(reason),
+        Some(reason) => Decision::Wait(reason),
         _ if flags.kind == super::StartKind::Continued => Decision::Wait(WaitReason::DataIsGone),
         _ if let Some(ignored) = &flags.ignored_settings => {
             Decision::Refuse(RefuseReason::IgnoredSettings(ignored.clone()))
@@ -270,7 +229,12 @@ fn absent_members(flags: &StartFlags, peers: Peers<'_>) -> Vec<WaitReason> {
         let answers = || peers.answers.iter().filter(|answer| member.peer_urls.contains(&answer.url));
         let url = member.peer_urls.join(",");
         let Some(peer) = answers().find_map(Answer::status) else {
-            return Some(WaitReason::Silent(url, answers().map(describe_reply).next().unwrap_or_default()));
+            let cause = answers().map(describe_reply).next().unwrap_or_default();
+            return Some(if flags.must_exist {
+                WaitReason::Silent(url, cause)
+            } else {
+                WaitReason::InitialMemberSilent { name: member.name.clone(), url, cause }
+            });
         };
         if peer.name.as_ref() != Some(&member.name) {
             return Some(WaitReason::OtherName(url, member.name.clone()));
@@ -284,7 +248,10 @@ fn absent_members(flags: &StartFlags, peers: Peers<'_>) -> Vec<WaitReason> {
         flags.members.iter().filter(|member| member.id != flags.member).filter_map(objection).collect();
     // A mistake in the flags is the more useful reason.
     absent.sort_by_key(|reason| {
-        (matches!(reason, WaitReason::Silent(..)), matches!(reason, WaitReason::OtherFlags(..)))
+        (
+            matches!(reason, WaitReason::Silent(..) | WaitReason::InitialMemberSilent { .. }),
+            matches!(reason, WaitReason::OtherFlags(..)),
+        )
     });
     absent
 }

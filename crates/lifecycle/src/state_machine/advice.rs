@@ -50,9 +50,11 @@ impl WaitReason {
             Self::FirstAnswers | Self::BackupListing | Self::PeerListsBackups(_) | Self::NotRunning(_) => {
                 NextStep::None
             }
-            Self::Silent(..) | Self::HadData(_) | Self::NoLeader(_) | Self::Fenced(_) | Self::NoSuccessor => {
-                NextStep::StartMembers
-            }
+            Self::Silent(..)
+            | Self::InitialMemberSilent { .. }
+            | Self::NoLeader(_)
+            | Self::Fenced(_)
+            | Self::NoSuccessor => NextStep::StartMembers,
             Self::Blocked(refusal) => refusal.next_step(),
             Self::BackupsUnreadable(_)
             | Self::PeerBackupsUnreadable(_)
@@ -64,10 +66,7 @@ impl WaitReason {
             }
             Self::AlreadyAdded(_) => NextStep::SetStateExisting,
             Self::TwoHistories(..) | Self::SuccessorGivenUp => NextStep::ChooseHistory,
-            Self::NoCluster
-            | Self::DataIsGone
-            | Self::PeerHasBackups(_)
-            | Self::BootstrappedBesideBackups { .. } => NextStep::Restore,
+            Self::NoCluster | Self::DataIsGone | Self::PeerHasBackups(_) => NextStep::Restore,
             Self::LeaderReported(_) => NextStep::RemoveForceFlag,
             Self::Superseded => NextStep::Rejoin,
             Self::NotAdded(..) | Self::SiteMemberNotAdded(..) => NextStep::AddMember,
@@ -77,10 +76,6 @@ impl WaitReason {
     pub(super) fn condition(&self, state: MemberState) -> MemberCondition {
         let reason = match self {
             Self::Blocked(refusal) => refusal.condition().reason,
-            // The command for the restore has the cluster's token.
-            Self::BootstrappedBesideBackups { .. } => {
-                "it has no data, and the others have bootstrapped a new cluster beside its backups; see its log".to_owned()
-            }
             // An error of a bucket may quote credentials.
             Self::BackupsUnreadable(_) => {
                 "it has no data, and cannot list the backups; see its log".to_owned()

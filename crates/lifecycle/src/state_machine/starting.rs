@@ -216,9 +216,6 @@ impl Starting {
 
     fn decide(&mut self, now: Instant) -> Option<StartAction> {
         let is_empty = matches!(self.directory, DirectoryState::Empty);
-        if is_empty {
-            self.flags.remember(&self.answers);
-        }
         self.listing.take_if(|(_, at)| now - *at > LISTING_LIFETIME);
         let backups = self.listing.as_ref().map_or(&self.unlisted, |(state, _)| state);
         let reason = match decide(&self.flags, &self.directory, &self.answers, backups) {

@@ -328,7 +328,7 @@ fn ensure_only_probes_are_answered(address: SocketAddr, cause: &str) -> anyhow::
 fn member_names_a_leader_without_the_setting_and_answers_only_probes_while_authentication_is_off()
 -> anyhow::Result<()> {
     let mut cluster = new_cluster(3, &[])?;
-    cluster.start_members(&[0, 1])?;
+    cluster.bootstrap_without(2)?;
     let leader = cluster.wait_leader_among(&[0, 1])?;
     let cause = format!("the leader {} lacks that setting", cluster.member(leader).name);
     let (open, closed) = (cluster.member(0).address(), cluster.member(2).address());

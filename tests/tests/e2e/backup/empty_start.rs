@@ -88,12 +88,11 @@ fn member_bootstraps_beside_unrelated_files_and_backups_of_another_cluster() -> 
 }
 
 #[test]
-fn late_member_waits_beside_the_shared_backups_and_then_joins() -> anyhow::Result<()> {
-    let mut cluster = Cluster::new_unstarted(&config()?.with_flags(&["--archive-dir=../archive"]))?;
-    cluster.start_members(&[0, 1])?;
-    write(&cluster, &[0, 1], "first")?;
+fn empty_member_waits_beside_the_shared_backups_and_then_rejoins() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?.with_flags(&["--archive-dir=../archive", "--auto-replace"]))?;
     wait_snapshot(cluster.member(0))?;
     cluster.kill_members(&[0, 1])?;
+    lose_volumes(&mut cluster, &[2])?;
     let check = cluster.member(2).check_config()?;
     let warns = String::from_utf8_lossy(&check.stdout).contains("starts only if its cluster runs");
     ensure!(check.status.success() && warns, "{check:?}");
@@ -142,15 +141,12 @@ fn backups_of_one_member_keep_the_others_from_a_bootstrap_until_they_are_moved()
 }
 
 #[test]
-fn member_joins_a_cluster_that_was_bootstrapped_beside_its_backups_only_when_they_are_moved()
--> anyhow::Result<()> {
-    let (archive, aside) = (tempfile::tempdir()?, tempfile::tempdir()?);
+fn members_without_backups_wait_for_the_one_that_has_them() -> anyhow::Result<()> {
+    let archive = tempfile::tempdir()?;
     let mut cluster = lose_cluster_with_one_archive(archive.path())?;
-    cluster.start_members(&[1, 2])?;
-    write(&cluster, &[1, 2], "second")?;
+    (1..3).try_for_each(|number| cluster.spawn_member(number))?;
+    (1..3).try_for_each(|number| expect_waiting(cluster.member_mut(number), "has run before, start m1"))?;
     cluster.spawn_member(0)?;
-    expect_waiting(cluster.member_mut(0), "has backups of an earlier cluster")?;
-    move_files(archive.path(), aside.path())?;
-    expect_value(&cluster, &ALL, "second")?;
+    ALL.into_iter().try_for_each(|number| expect_waiting(cluster.member_mut(number), REFUSAL))?;
     cluster.mark_passed()
 }

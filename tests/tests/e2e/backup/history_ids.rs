@@ -79,8 +79,7 @@ fn wiped_members_keep_the_old_backups() -> anyhow::Result<()> {
             // The members bootstrap only while they do not see the old backups, as if their volume were not mounted.
             let aside = tempfile::tempdir()?;
             move_files(archive.path(), aside.path())?;
-            running.iter().try_for_each(|number| cluster.spawn_member(*number))?;
-            running.iter().try_for_each(|number| cluster.member_mut(*number).wait_ready())?;
+            if size == 1 { cluster.start_all() } else { cluster.bootstrap_without(2) }?;
             move_files(aside.path(), archive.path())?;
             cluster.member(0).client()?.put(key, "1")?;
             wait_snapshots_pruned(&cluster)?;
@@ -190,8 +189,7 @@ fn archive_continues_from_provisional_to_shared_history_id() -> anyhow::Result<(
     let snapshots = |count| {
         until(TIMEOUT, || files_with_extension(archive.path(), ".db").ok().filter(|all| all.len() >= count))
     };
-    cluster.spawn_member(1)?;
-    cluster.restart(0)?;
+    cluster.bootstrap_without(2)?;
     let provisional = snapshots(2).context("no snapshots below level 3")?;
     cluster.member(0).client()?.put("/provisional", "1")?;
     wait_archived(cluster.member(0))?;

@@ -318,10 +318,10 @@ fn root_password_of_bitnami_refuses_only_a_bootstrap() -> anyhow::Result<()> {
     ensure!(!member.wait_exit()?.success() && member.log().contains("no new cluster is bootstrapped"));
     cluster.mark_passed()?;
 
-    let mut cluster = Cluster::new_unstarted(&config(3, &[])?)?;
-    cluster.start_members(&[0, 1])?;
+    let mut cluster = Cluster::start(&config(2, &["--strict-reconfig-check=false"])?)?;
     cluster.member(0).client()?.put("key", "1")?;
-    let member = cluster.member_mut(2);
+    let added = ::tests::operator_actions::register_member(&mut cluster, &[0], &[])?;
+    let member = cluster.member_mut(added);
     member.setup.environment.push(password);
     for _ in ["it joins", "it has data"] {
         expect_value(member, "1")?;

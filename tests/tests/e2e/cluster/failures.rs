@@ -260,11 +260,8 @@ fn bootstrap_completes_after_a_wrong_name_is_fixed() -> anyhow::Result<()> {
     cluster.member(1).wait_log_text(&["couldn't find local name \"stranger\" in the initial cluster"])?;
     cluster.member(1).wipe()?;
     cluster.member_mut(1).setup.name = right;
-    cluster.spawn_member(1)?;
-    cluster.member_mut(0).wait_ready()?;
-    cluster.member_mut(1).wait_ready()?;
-    ensure!(cluster.member(0).client()?.put("k", "2")? > 0, "two of three members reject a write");
-    cluster.restart(2)?;
+    cluster.start_all()?;
+    cluster.member(0).client()?.put("k", "2")?;
     ensure!(cluster.member(2).client()?.get("k")?.as_deref() == Some("2"), "the third member differs");
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.mark_passed()

@@ -83,23 +83,19 @@ fn data_dir_of_another_cluster_is_refused() -> anyhow::Result<()> {
 
 #[test]
 fn peer_of_another_cluster_is_rejected_and_logged() -> anyhow::Result<()> {
-    const ALREADY_RUNNING: &str = "with another initial list or token";
     let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&program_under_test()?, 3))?;
-    cluster.member_mut(2).setup.token = "another".to_owned();
+    let token = std::mem::replace(&mut cluster.member_mut(2).setup.token, "another".to_owned());
     for number in 0..3 {
         cluster.spawn_member(number)?;
     }
-    cluster.member_mut(0).wait_ready()?;
-    // If it starts late, it finds a cluster that already runs.
-    cluster.member(2).wait_log_text(&["cluster ID mismatch", ALREADY_RUNNING])?;
-    let response =
-        |cluster: &Cluster, number: usize| cluster.member(number).log().contains("cluster ID mismatch");
-    let both = ::tests::until(std::time::Duration::from_secs(10), || {
-        (response(&cluster, 0) || response(&cluster, 1) || cluster.member(2).log().contains(ALREADY_RUNNING))
-            .then_some(())
-    });
-    ensure!(both.is_some(), "no member logs the connection of a foreign member:\n{}", cluster.logs());
+    for number in [0, 2] {
+        cluster.member(number).wait_log_text(&["cluster ID mismatch"])?;
+    }
     ensure!(!cluster.member(2).is_healthy(), "the foreign member is healthy");
+    cluster.member_mut(2).kill()?;
+    cluster.member(2).wipe()?;
+    cluster.member_mut(2).setup.token = token;
+    cluster.start_all()?;
     cluster.member(0).client()?.put("k", "1")?;
     cluster.mark_passed()
 }

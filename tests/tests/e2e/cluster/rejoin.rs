@@ -79,7 +79,6 @@ fn without_a_majority_members_wait_for_a_late_volume_or_a_forced_start() -> anyh
     fs::rename(cluster.member(1).data_dir(), &aside)?;
     cluster.member(2).wipe()?;
     (1..3).try_for_each(|number| cluster.spawn_member(number))?;
-    // Two of three could bootstrap a cluster.
     let silent = format!("{} may have data, and cannot be asked", cluster.member(0).setup.peer_url());
     (1..3).try_for_each(|number| cluster.member(number).wait_log_text(&[&silent]))?;
     cluster.spawn_member(0)?;
@@ -175,15 +174,14 @@ fn cluster_founded_again_refuses_members_of_the_old_history() -> anyhow::Result<
 }
 
 #[test]
-fn last_member_with_data_keeps_it_when_two_found_the_cluster_again_without_the_flag() -> anyhow::Result<()> {
+fn last_member_with_data_keeps_it_when_two_bootstrap_while_its_volume_is_not_mounted() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     cluster.member(2).wait_history_id()?;
     cluster.etcdctl(&[2], &["put", "key-1", "kept"])?;
     // A member that was stopped has applied all that it has answered.
     (0..3).rev().try_for_each(|number| cluster.member_mut(number).terminate().map(drop))?;
     (0..2).try_for_each(|number| cluster.member(number).wipe())?;
-    (0..2).try_for_each(|number| cluster.spawn_member(number))?;
-    (0..2).try_for_each(|number| cluster.member_mut(number).wait_ready())?;
+    cluster.bootstrap_without(2)?;
     (0..20).try_for_each(|_| cluster.member(0).client()?.put("key-1", "replaced").map(drop))?;
 
     cluster.spawn_member(2)?;

@@ -18,8 +18,7 @@ const SMALL_CAPACITY: u32 = 1_800_000;
 fn start_unequal_cluster() -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     cluster.member_mut(2).setup.flags.push(SMALL_LIMIT.to_owned());
-    cluster.start_members(&[0, 1])?;
-    cluster.restart(2)?;
+    cluster.start_all()?;
     wait_for_capacity(cluster.member(0).address(), SMALL_CAPACITY)?;
     Ok(cluster)
 }

@@ -190,7 +190,10 @@ fn is_undetectable(disks: [Disk; 3], order: [usize; 3], rejoins: bool) -> bool {
         count(&[OldCopy, Lagging]) >= 2 && count(&[Current]) == 0
             || count(&[Restored]) >= 2
             || count(&[Empty]) == 3
-            || !rejoins && count(&[Empty, Restored]) >= 2 && count(&[Empty, Restored, Damaged]) == started
+            || !rejoins
+                && count(&[Empty]) >= 1
+                && count(&[Restored]) >= 1
+                && count(&[Empty, Restored, Damaged]) == started
     })
 }
 
@@ -234,13 +237,13 @@ fn good_directory_is_never_fenced() {
 }
 
 #[test]
-fn backups_of_one_member_prevent_an_empty_cluster_unless_a_majority_starts_before_it() {
+fn backups_of_one_member_prevent_an_empty_cluster() {
     for case @ (order, rejoins) in ORDERS.into_iter().flat_map(|order| [(order, false), (order, true)]) {
         let mut processes: Vec<_> =
             (1..=3).map(|number| Process::new(number, Disk::Empty, rejoins)).collect();
-        processes[0].backups = backups_of(&[1]);
+        processes[0].backups = found_backups();
         let model = Model::start(processes, order);
-        assert_eq!(model.served.is_empty(), rejoins || order[2] != 0, "{case:?}");
+        assert!(model.served.is_empty(), "{case:?}");
         assert!(matches!(model.processes[0].directory, DirectoryState::Empty), "{case:?}");
     }
 }

@@ -63,9 +63,8 @@ fn empty_with(number: u64, backups: BackupCheck) -> MemberStatus {
     MemberStatus { backups, ..empty(number) }
 }
 
-fn backups_of(writers: &[u64]) -> BackupState {
-    let writers = writers.iter().copied().map(MemberId).collect();
-    BackupState::Found { location: String::new(), command: String::new(), writers }
+fn found_backups() -> BackupState {
+    BackupState::Found { location: String::new(), command: String::new() }
 }
 
 /// On a new directory, before its first contact.

@@ -76,12 +76,13 @@ fn removal(number: u64, mut status: MemberStatus) -> Answer {
 }
 
 #[test]
-fn bootstrap_needs_a_majority_or_with_rejoin_all_members() {
-    check_empty(false, None, None, "Wait(Silent");
-    check_empty(false, empty(2), None, "Bootstrap");
-    check_empty(false, bootstrapped(2), foreign(empty(3)), "Bootstrap");
-    check_empty(true, empty(2), None, "Wait(Silent");
-    check_empty(true, empty(2), bootstrapped(3), "Bootstrap");
+fn bootstrap_needs_all_initial_members() {
+    for rejoins in [false, true] {
+        check_empty(rejoins, None, None, "Wait(InitialMemberSilent { name: \"m2\"");
+        check_empty(rejoins, empty(2), None, "Wait(InitialMemberSilent { name: \"m3\"");
+        check_empty(rejoins, bootstrapped(2), foreign(empty(3)), "Wait(OtherFlags");
+        check_empty(rejoins, empty(2), bootstrapped(3), "Bootstrap");
+    }
     let answers = [answer(2, empty(2)), Answer::new(&url(3), Reply::Pending)];
     check(&flags(1, false), &DirectoryState::Empty, &answers, "Wait(FirstAnswers");
     let existing = StartFlags { must_exist: true, ..flags(1, true) };
@@ -105,11 +106,11 @@ fn answer_counts_only_for_who_gave_it() {
 
 #[test]
 fn backups_prevent_a_bootstrap_but_no_join() {
-    let found = backups_of(&[1]);
+    let found = found_backups();
     for (rejoins, third, backups, expected) in [
         (false, None, &BackupState::Unlisted, "Wait(BackupListing"),
         (false, None, &BackupState::Unreadable(String::new()), "Wait(BackupsUnreadable"),
-        (false, None, &found, "Refuse(BackupsExist"),
+        (false, None, &found, "Wait(Blocked(BackupsExist"),
         (false, Some(foreign(restored(3))), &found, "Wait(Blocked(BackupsExist"),
         (false, Some(restored(3)), &found, "Join"),
         (true, None, &found, "Wait(Blocked(BackupsExist"),
@@ -270,22 +271,6 @@ fn refused_force_stays_refused_while_a_member_that_knows_of_it_runs() {
         "Refuse(ForceRefusedBefore",
     );
     check(&forced, &directory, &[answer(1, own), answer(2, None), answer(3, None)], "Restart");
-}
-
-#[test]
-fn member_with_data_is_remembered_until_it_answers_without() {
-    let mut flags = flags(1, false);
-    for (third, expected) in [
-        (Some(running(3, 30)), "Wait(Blocked(Bootstrap(AlreadyBootstrapped"),
-        (None, "Wait(HadData"),
-        (Some(MemberStatus::default()), "Wait(NotRunning"),
-        (None, "Wait(HadData"),
-        (Some(empty(3)), "Bootstrap"),
-    ] {
-        let answers = [answer(2, empty(2)), answer(3, third)];
-        flags.remember(&answers);
-        check(&flags, &DirectoryState::Empty, &answers, expected);
-    }
 }
 
 #[test]

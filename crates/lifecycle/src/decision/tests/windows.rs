@@ -82,7 +82,7 @@ fn sole_member_waits_while_another_cluster_calls() {
 }
 
 #[test]
-fn slow_member_prevents_a_bootstrap_until_it_counts_as_silent() {
+fn slow_member_is_named_when_it_counts_as_silent_and_the_bootstrap_follows_its_answer() {
     let now = Instant::now();
     let mut machine = Starting::new(now, flags(1, false), DirectoryState::Empty, BackupState::None, ms(400));
     assert!(
@@ -91,6 +91,10 @@ fn slow_member_prevents_a_bootstrap_until_it_counts_as_silent() {
     );
     assert!(matches!(
         last_action(&mut machine, now, &[answer(2, empty(2)), answer(3, None)]),
+        Some(StartAction::Report(condition)) if condition.reason.contains("start m3")
+    ));
+    assert!(matches!(
+        last_action(&mut machine, now, &[answer(2, empty(2)), answer(3, empty(3))]),
         Some(StartAction::Create(_))
     ));
 }

@@ -40,8 +40,6 @@ pub(super) struct Truth {
     pub(super) expects_loss: bool,
     /// The directories of which an old copy was started.
     copied: BTreeSet<u64>,
-    /// For each process without data, the hosts that have answered it with data of its cluster.
-    seen_with_data: [BTreeSet<usize>; HOSTS_MAX],
     /// For each host, the processes that have seen its forced start refused.
     saw_refusal: [Vec<Option<u64>>; HOSTS_MAX],
 }
@@ -72,7 +70,6 @@ impl Truth {
     }
 
     pub(super) fn forget_process(&mut self, host: usize) {
-        self.seen_with_data[host].clear();
         self.saw_refusal[host].clear();
     }
 
@@ -172,30 +169,7 @@ impl World {
         }
     }
 
-    pub(super) fn observe_answers(&mut self, host: usize) {
-        let Process::Starting(_, planned) = self.hosts[host].process else { return };
-        for answer in
-            self.hosts[host].polls.iter().map(|poll| &poll.answer).filter(|_| self.hosts[host].dir.is_none())
-        {
-            let seen = &mut self.truth.seen_with_data[host];
-            match answer.status() {
-                Some(peer) if peer.has_data() && peer.cluster == planned => seen.insert(host_at(&answer.url)),
-                Some(_) => seen.remove(&host_at(&answer.url)),
-                None => false,
-            };
-        }
-    }
-
     pub(super) fn observe_refusal(&mut self, host: usize, reason: &RefuseReason) {
-        // A cluster with a leader can replace the member.
-        if self.hosts[host]
-            .polls
-            .iter()
-            .filter_map(|poll| poll.answer.status())
-            .any(lifecycle::MemberStatus::has_leader)
-        {
-            self.truth.seen_with_data[host].clear();
-        }
         if matches!(reason, RefuseReason::QuorumExists(_)) {
             self.truth.saw_refusal[host] =
                 self.peers_in_contact(host).map(|peer| peer.stored.process).collect();
@@ -215,18 +189,22 @@ impl World {
         })
     }
 
-    /// No empty cluster is bootstrapped by a member that has seen a survivor, which has only fallen silent.
+    /// No empty cluster is bootstrapped while an initial member that does not answer has data.
     pub(super) fn check_bootstrap(&mut self, host: usize) {
         let mut statuses = self.hosts[host].polls.iter().filter_map(|poll| poll.answer.status());
         let joins_late = statuses.any(|peer| peer.phase == Phase::Running);
         if self.hosts[host].is_restarted_in_place && !joins_late {
             self.truth.fail("restart", format!("m{host} bootstraps in a restart in place"));
         }
+        let silent = self.hosts[host].polls.iter().filter(|poll| poll.answer.status().is_none());
+        let has_data = |other: &usize| self.hosts[*other].history().is_some();
         if let Some(survivor) =
-            std::mem::take(&mut self.truth.seen_with_data[host]).first().filter(|_| !joins_late)
+            silent.map(|poll| host_at(&poll.answer.url)).find(has_data).filter(|_| !joins_late)
         {
-            self.truth
-                .fail("bootstrap", format!("m{host} bootstraps, although it has seen data at m{survivor}"));
+            self.truth.fail(
+                "bootstrap",
+                format!("m{host} bootstraps, although m{survivor} has data and does not answer"),
+            );
         }
     }
 

@@ -44,8 +44,8 @@ enum PlantedFault {
     EmptiedMemberServes,
     /// The age of a fork comes from the wall clock.
     WallClockForkAge,
-    /// An empty member forgets that a peer had data.
-    ForgetsSurvivor,
+    /// An empty member takes a silent initial member for an empty one.
+    TakesSilenceForEmpty,
     /// The others forget that a forced start was refused.
     ForgetsRefusedForce,
     /// A forced start overlooks another one.
@@ -80,7 +80,7 @@ impl PlantedFault {
     const ALL: [Self; 17] = [
         Self::EmptiedMemberServes,
         Self::WallClockForkAge,
-        Self::ForgetsSurvivor,
+        Self::TakesSilenceForEmpty,
         Self::ForgetsRefusedForce,
         Self::SecondForce,
         Self::RejoinWithoutEvidence,
@@ -102,7 +102,7 @@ impl PlantedFault {
         match self {
             Self::EmptiedMemberServes => "keeps serving",
             Self::WallClockForkAge => "fenced as Replaced",
-            Self::ForgetsSurvivor => "although it has seen data",
+            Self::TakesSilenceForEmpty => "has data and does not answer",
             Self::ForgetsRefusedForce | Self::SecondForce => "forces a new cluster",
             Self::RejoinWithoutEvidence => "fenced as Rejoining",
             Self::IgnoresDirectories => "on another directory",

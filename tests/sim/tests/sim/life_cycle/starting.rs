@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use apply::ForkPlan;
 use command::{Command, SiteChange};
-use lifecycle::decision::{BackupState, DirectoryState, StartFlags, StartKind};
+use lifecycle::decision::{BackupState, DirectoryState, Reply, StartFlags, StartKind};
 use lifecycle::state_machine::{Running, StartAction, StartEvent, Starting};
 use lifecycle::{BootstrapConfig, config_from_flags};
 use membership::{PeerConnectivity, is_rejoined_member_id, rejoined_member_id};
@@ -70,16 +70,19 @@ impl World {
     }
 
     pub(super) fn step_starting(&mut self, host: usize) {
-        let machine = &self.hosts[host];
-        if self.planted == Some(PlantedFault::ForgetsSurvivor)
-            && machine.dir.is_none()
-            && machine.flags.listed.len() > 1
-        {
-            self.inspect(host);
-        }
         self.poll_statuses(host);
-        self.observe_answers(host);
-        self.tell_starting(host, StartEvent::Tick(self.hosts[host].answers(), BTreeMap::new()));
+        let mut answers = self.hosts[host].answers();
+        if self.planted == Some(PlantedFault::TakesSilenceForEmpty)
+            && self.hosts[host].dir.is_none()
+            && let Process::Starting(starting, _) = &self.hosts[host].process
+        {
+            for answer in answers.iter_mut().filter(|answer| matches!(answer.reply, Reply::Silent(_))) {
+                let mut status = starting.status();
+                (status.name, status.process) = (Some(name(host_at(&answer.url))), Some(0));
+                answer.reply = Reply::Status(Box::new(status));
+            }
+        }
+        self.tell_starting(host, StartEvent::Tick(answers, BTreeMap::new()));
     }
 
     fn tell_starting(&mut self, host: usize, event: StartEvent) {

@@ -14,14 +14,36 @@ use super::{
 use crate::support::in_network_namespace;
 
 #[test]
-fn one_member_waits_and_a_majority_bootstraps() -> anyhow::Result<()> {
+fn first_start_waits_for_all_initial_members() -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(&config()?)?;
-    cluster.spawn_member(0)?;
-    expect_waiting(cluster.member_mut(0), "cannot be asked")?;
-    cluster.restart(1)?;
+    for number in [0, 1] {
+        cluster.spawn_member(number)?;
+    }
+    (0..2).try_for_each(|number| expect_waiting(cluster.member_mut(number), "has run before, start m3"))?;
+    cluster.spawn_member(2)?;
+    write(&cluster, &ALL, "first")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn initial_member_that_fails_after_its_answer_joins_later() -> anyhow::Result<()> {
+    let mut cluster = Cluster::new_unstarted(&config()?)?;
+    cluster.bootstrap_without(2)?;
     write(&cluster, &[0, 1], "first")?;
     cluster.restart(2)?;
     expect_value(&cluster, &[2], "first")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn first_start_goes_on_with_a_shorter_list() -> anyhow::Result<()> {
+    let mut cluster = Cluster::new_unstarted(&config()?)?;
+    for number in [0, 1] {
+        let list = &mut cluster.member_mut(number).setup.initial_cluster;
+        list.truncate(list.find(",m3=").context("m3 is not the last member")?);
+    }
+    cluster.start_members(&[0, 1])?;
+    write(&cluster, &[0, 1], "first")?;
     cluster.mark_passed()
 }
 
@@ -45,7 +67,7 @@ fn spawn_at_two_addresses(cluster: &mut Cluster) -> anyhow::Result<()> {
 }
 
 #[test]
-fn one_process_at_two_addresses_is_no_majority() -> anyhow::Result<()> {
+fn one_process_at_two_addresses_counts_only_once() -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(&config()?)?;
     spawn_at_two_addresses(&mut cluster)?;
     expect_waiting(cluster.member_mut(1), "does not answer as")?;

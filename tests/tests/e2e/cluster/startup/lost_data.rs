@@ -28,17 +28,16 @@ fn empty_member_does_not_elect_a_lagging_one() -> anyhow::Result<()> {
 }
 
 #[test]
-fn empty_majority_does_not_bootstrap_when_the_survivor_is_stopped() -> anyhow::Result<()> {
+fn empty_majority_waits_for_the_survivor_and_is_recovered_from_it() -> anyhow::Result<()> {
     let mut cluster = start(&config()?)?;
     cluster.kill_members(&[0])?;
     lose_volumes(&mut cluster, &[1, 2])?;
+    (1..3).try_for_each(|number| cluster.spawn_member(number))?;
+    (1..3).try_for_each(|number| expect_waiting(cluster.member_mut(number), "has run before, start m1"))?;
     cluster.spawn_member(0)?;
-    for number in [1, 2] {
-        cluster.spawn_member(number)?;
-        expect_waiting(cluster.member_mut(number), ALREADY_BOOTSTRAPPED)?;
-    }
-    cluster.kill_members(&[0])?;
-    (1..3).try_for_each(|number| expect_waiting(cluster.member_mut(number), "had data of this cluster"))?;
+    (1..3).try_for_each(|number| expect_waiting(cluster.member_mut(number), ALREADY_BOOTSTRAPPED))?;
+    crate::recovery::recover(cluster.member(0), &["--lost=m2,m3"])?;
+    expect_value(&cluster, &[0], "first")?;
     cluster.mark_passed()
 }
 
@@ -67,11 +66,12 @@ fn member_that_has_bootstrapped_again_is_fenced_at_first_contact() -> anyhow::Re
     let mut cluster = start(&config()?)?;
     cluster.kill_members(&[1, 2])?;
     lose_volumes(&mut cluster, &[0])?;
-    // This process answers as empty, but waits for the third member, so nobody is elected.
-    spawn_once_with(&mut cluster, 1, &["--data-dir=unmounted", "--auto-replace"])?;
+    // These processes answer as empty, but bootstrap nothing themselves, so nobody is elected.
+    let flags = ["--data-dir=unmounted", "--auto-replace", "--initial-cluster-state=existing"];
+    (1..3).try_for_each(|number| spawn_once_with(&mut cluster, number, &flags))?;
     cluster.spawn_member(0)?;
     wait_raft_started(cluster.member(0))?;
-    cluster.kill_members(&[1])?;
+    cluster.kill_members(&[1, 2])?;
 
     cluster.spawn_member(2)?;
     expect_fenced(cluster.member_mut(0), ALREADY_BOOTSTRAPPED)?;
