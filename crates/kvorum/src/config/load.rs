@@ -46,10 +46,6 @@ impl Config {
             bitnami::ignored_settings(&config.data_dir, bitnami::DATA_DIR.as_ref(), environment);
         discovery::read_settings(settings, &mut config.startup)?;
         config.server.auth.initial_root_password = root_password::read(settings);
-        config.server.auth.is_peer_port_more_open = config.peer_security.audience(&config.listen_peer_urls)
-            > config.client_security.audience(&config.listen_client_urls);
-        config.server.cluster.listens_for_peers_on_loopback =
-            !config.listen_peer_urls.iter().any(super::urls::admits_other_machines);
         if config.startup.rejoins {
             config.check_rejoin()?;
         }

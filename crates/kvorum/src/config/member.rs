@@ -27,8 +27,8 @@ const REPLAY_BYTES_MAX: u64 = 64 << 20;
 /// second.
 const KEY_INDEX_CACHE_BYTES_MIN: u64 = 1 << 30;
 
-/// [`super::Config::load`] adds the site, what follows from the ports, root's password, the memory limit and the access to backups. The start adds the
-/// initial cluster.
+/// [`super::Config::load`] adds the site, root's password, the memory limit and the access to backups. [`super::Config::read`] adds what follows
+/// from the ports, and the start adds the initial cluster.
 pub(super) fn server_config(
     settings: &Settings,
     gates: &Gates,

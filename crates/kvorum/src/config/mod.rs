@@ -271,7 +271,13 @@ impl Config {
             advertised_urls(settings, "initial-advertise-peer-urls", "listen-peer-urls")?;
         let source = initial_cluster_source(settings)?;
         let feature_gates = Gates::read(settings.value("feature-gates")).expect(CHECKED);
-        let server = member::server_config(settings, &feature_gates, raft, &advertise_client_urls)?;
+        let mut server = member::server_config(settings, &feature_gates, raft, &advertise_client_urls)?;
+        let (client_security, peer_security) =
+            (Security::for_clients(settings)?, Security::for_peers(settings)?);
+        server.auth.is_peer_port_more_open =
+            peer_security.audience(&listen_peer_urls) > client_security.audience(&listen_client_urls);
+        server.cluster.listens_for_peers_on_loopback =
+            !listen_peer_urls.iter().any(urls::admits_other_machines);
         let mut startup = startup_settings(settings, &server, source, &advertise_peer_urls);
         startup.client_ports =
             listen_client_urls.iter().chain(&listen_client_http_urls).filter_map(urls::tcp_port).collect();
@@ -292,8 +298,8 @@ impl Config {
             advertise_peer_urls,
             peer_urls_are_given: settings.is_set("initial-advertise-peer-urls"),
             socket_reuse_port: bool_flag(settings, "socket-reuse-port"),
-            client_security: Security::for_clients(settings)?,
-            peer_security: Security::for_peers(settings)?,
+            client_security,
+            peer_security,
             peer_network_trusted: bool_flag(settings, "peer-network-trusted"),
             bucket_ca: None,
             gateway_limits,
