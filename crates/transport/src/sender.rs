@@ -122,13 +122,19 @@ async fn reconnect_loop(shared: &TransportState, peer: &RemotePeer, channel: Cha
 
 /// Runs one stream from beginning to end.
 async fn run_stream(shared: &TransportState, peer: &RemotePeer, channel: Channel, url: &str) -> StreamError {
+    let mut own_urls = shared.own_urls.subscribe();
     let mut outbound = match OutboundStream::connect(shared, peer, channel, url).await {
         Ok(outbound) => outbound,
         Err(failure) => return failure,
     };
     peer.on_stream_opened(channel, url);
     shared.inbox.reached(peer.id);
-    poll_fn(|context| outbound.poll(context)).await
+    tokio::select! {
+        biased;
+        failure = poll_fn(|context| outbound.poll(context)) => failure,
+        // Only a new stream tells the peer.
+        _ = own_urls.changed() => StreamError::Other("the peer URLs of this member have changed".to_owned()),
+    }
 }
 
 /// An established stream.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use types::MemberId;
@@ -27,6 +27,8 @@ pub(crate) struct TransportState {
     pub(crate) peer_api: Arc<dyn PeerApi>,
     pub(crate) handle: Handle,
     pub(crate) peers: RwLock<RemotePeers>,
+    /// This member's peer URLs, which the log may change. Its requests report them, because a peer may have missed that.
+    pub(crate) own_urls: watch::Sender<Vec<String>>,
     /// The incoming streams, one per member and channel. A new one replaces the old one.
     inbound: Mutex<BTreeMap<(MemberId, Channel), InboundStreamHandle>>,
     inbound_serial: AtomicU64,
@@ -54,6 +56,7 @@ impl TransportState {
         handle: &Handle,
     ) -> Self {
         Self {
+            own_urls: watch::Sender::new(config.peer_urls.clone()),
             config,
             inbox,
             peer_api,
@@ -70,6 +73,9 @@ impl TransportState {
     }
 
     pub(crate) fn set_peers(self: &Arc<Self>, peers: &BTreeMap<MemberId, Vec<String>>) {
+        if let Some(urls) = peers.get(&self.config.member).filter(|urls| *self.own_urls.borrow() != **urls) {
+            self.own_urls.send_replace(urls.clone());
+        }
         let mut remotes = self.peers.write();
         for (id, urls) in peers.iter().filter(|(id, _)| **id != self.config.member) {
             match remotes.get(id) {
@@ -174,11 +180,9 @@ impl TransportState {
     pub(crate) fn request_headers(&self, receiver: &RemotePeer) -> http::HeaderMap {
         let mut headers = peer_headers::build(&self.config, receiver.id);
         headers.insert(peer_headers::PROOF, receiver.proof());
-        // The log may have changed them since the start.
-        let own = self.peer_api.members().into_iter().find(|member| member.id == self.config.member);
-        headers.extend(
-            own.and_then(|own| Some((peer_headers::PEER_URLS, own.peer_urls.join(",").try_into().ok()?))),
-        );
+        if let Ok(urls) = self.own_urls.borrow().join(",").try_into() {
+            headers.insert(peer_headers::PEER_URLS, urls);
+        }
         headers.extend(self.peer_api.restore_hash().map(|hash| (peer_headers::RESTORE_HASH, hash.into())));
         headers.extend(peer_headers::history_header(&*self.peer_api));
         headers

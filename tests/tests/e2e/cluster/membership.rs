@@ -118,6 +118,32 @@ fn member_moves_to_another_peer_url() -> anyhow::Result<()> {
 }
 
 #[test]
+fn member_that_has_missed_a_move_finds_the_moved_member_after_its_crash() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&::tests::ServerBinary::kvorum()?, 3))?;
+    cluster.member_mut(2).terminate()?;
+    cluster.wait_leader_among(&[0, 1])?;
+    let id = format!("{:x}", cluster.member(1).client()?.member_id()?);
+    // Uses the free port of a process that is never started.
+    let unstarted = cluster.add_process("existing")?;
+    let port = cluster.member(unstarted).setup.peer_port;
+    cluster.etcdctl(&[1], &["member", "update", &id, &format!("--peer-urls=http://127.0.0.1:{port}")])?;
+    // Its log then says that the move is committed, while its database has the old URL.
+    for value in ["1", "2"] {
+        cluster.member(1).client()?.put("k", value)?;
+    }
+    cluster.kill_members(&[0, 1])?;
+    cluster.spawn_member(2)?;
+    let setup = &mut cluster.member_mut(1).setup;
+    (setup.peer_port, setup.advertised_port) = (port, port);
+    // So its first stream reports the old URL.
+    setup.environment.push(("KVORUM_FAULT".to_owned(), "slow-replay".to_owned()));
+    cluster.restart(1)?;
+    cluster.member_mut(2).wait_ready()?;
+    ensure!(cluster.member(2).client()?.get("k")?.as_deref() == Some("2"), "it lacks the last write");
+    cluster.mark_passed()
+}
+
+#[test]
 fn restarted_member_finds_leader_at_its_new_peer_url() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     cluster.member_mut(2).terminate()?;
