@@ -19,6 +19,7 @@ fn start_unequal_cluster() -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     cluster.member_mut(2).setup.flags.push(SMALL_LIMIT.to_owned());
     cluster.start_all()?;
+    crate::support::make_leader(&mut cluster, 0)?;
     wait_for_capacity(cluster.member(0).address(), SMALL_CAPACITY)?;
     Ok(cluster)
 }

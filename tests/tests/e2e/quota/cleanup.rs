@@ -347,8 +347,8 @@ fn committed_deletion_that_fits_neither_disk_nor_memory_waits_for_space_needs_ro
     let mut cluster = prepare_cluster(3)?;
     let disk = mount_large_disk(cluster.member(2))?;
     cluster.member_mut(2).setup.flags.push("--memory-limit=128MiB".to_owned());
-    cluster.start_members(&[0, 1])?;
-    cluster.restart(2)?;
+    cluster.start_all()?;
+    crate::support::make_leader(&mut cluster, 0)?;
     put_old_keys(cluster.member(2), 45_000, 0, &mut StdRng::seed_from_u64(1))?;
     leave_space(cluster.member(2), &disk, 5)?;
     let refused = call(cluster.member(2), "kv/deleterange", &range("old/"));

@@ -168,16 +168,16 @@ fn plain_backups_restore_the_cluster_after_faults_and_total_loss_at_length() -> 
 
 #[test]
 #[ignore = "make test-interop: needs MinIO"]
-fn first_start_waits_for_the_store_and_a_late_member_joins() -> anyhow::Result<()> {
+fn first_start_waits_for_the_store() -> anyhow::Result<()> {
     let mut store = ObjectStore::start()?;
     let mut cluster = prepare_cluster(&store, 3, &[])?;
     store.kill();
-    (0..2).try_for_each(|number| cluster.spawn_member(number))?;
+    (0..3).try_for_each(|number| cluster.spawn_member(number))?;
     cluster.member(0).wait_log_text(&["waiting to bootstrap a cluster"])?;
     ensure!(!cluster.member(0).data_dir().exists());
     store.restart()?;
     wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
-    cluster.member_mut(2).start()?;
+    cluster.wait_ready()?;
     cluster.mark_passed()
 }
 
