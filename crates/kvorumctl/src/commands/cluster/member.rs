@@ -233,6 +233,11 @@ impl ReplaceMemberArgs {
                     member.peer_ur_ls.join(",")
                 )
             }));
+            if matches.is_empty() && failure.details.is_empty() {
+                failure.details.push(
+                    "hint: if an earlier `member replace` has removed it, finish with `member add NAME --peer-urls=URL`".to_owned(),
+                );
+            }
             return Err(failure);
         };
         if !self.force && is_reachable(old).await {
