@@ -60,19 +60,13 @@ impl StatusPoller {
         }
     }
 
-    /// Waits for the first answer of a URL for half of this election timeout, if that is more than a second. That is five round trips
-    /// of a distant member, which would otherwise count as silent at every start.
+    /// Allows for the distance that this election timeout stands for, which is ten round trips. A connection, and then its response,
+    /// may each take that long. The first answer of a URL may take half of it, so that a distant member does not count as silent.
     #[must_use]
     pub fn with_election_timeout(self, election: Duration) -> Self {
-        Self { first_answer_timeout: (election / 2).clamp(FIRST_ANSWER_TIMEOUT, 2 * PEER_TIMEOUT), ..self }
-    }
-
-    /// Gives a connection, and then its response, this election timeout each, if that is more than usual. So it reaches every member
-    /// that a stream does. A URL is pending for as long as its first answer may come.
-    #[must_use]
-    pub fn with_step_timeout(self, election: Duration) -> Self {
-        let step_timeout = election.max(PEER_TIMEOUT);
-        Self { step_timeout, first_answer_timeout: 2 * step_timeout, ..self }
+        let (step_timeout, first_answer_timeout) =
+            (election.max(PEER_TIMEOUT), (election / 2).max(FIRST_ANSWER_TIMEOUT));
+        Self { step_timeout, first_answer_timeout, ..self }
     }
 
     /// Changes the shortest pause after an answer.

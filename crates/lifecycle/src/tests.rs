@@ -165,7 +165,7 @@ async fn failed_join_reports_the_error_of_each_url() {
     assert_eq!(
         join(format!("b={OWN_URL}")).await,
         format!(
-            "{records}--initial-cluster contains only this member: add the other members. If all members have lost their data, run `kvorum restore` for each"
+            "{records}--initial-cluster contains only this member: add the other members. Start the members that may have data. Only if all have lost it, run `kvorum restore` for each"
         )
     );
     let (_socket, closed) = closed_port();
@@ -485,28 +485,21 @@ async fn srv_records_give_the_initial_cluster() {
 
 #[tokio::test]
 async fn distant_member_is_not_silent_if_the_election_timeout_allows_for_it() {
-    let (new, election) = (|| StatusPoller::new(None, PEER_TIMEOUT), Duration::from_secs(6));
-    tokio::join!(
-        expect_late_status(new().with_election_timeout(election), Duration::from_millis(1200)),
-        expect_late_status(new().with_step_timeout(election), PEER_TIMEOUT + Duration::from_millis(200)),
-    );
-}
-
-async fn expect_late_status(mut poller: StatusPoller, delay: Duration) {
     let status = MemberStatus { name: Some("far".to_owned()), ..MemberStatus::default() };
     let body = serde_json::to_string(&status).expect("it is JSON");
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     tokio::spawn(async move {
         let (socket, _) = listener.accept().await.expect("a connection");
-        // Reason to sleep: it stands for the round trips of a connection.
-        tokio::time::sleep(delay).await;
+        // Reason to sleep: it stands for two round trips of 1.6 s.
+        tokio::time::sleep(Duration::from_millis(3200)).await;
         let service = service_fn(|_| {
             let response = Response::new(http_body_util::Full::new(Bytes::from(body.clone())));
             std::future::ready(Ok::<_, std::convert::Infallible>(response))
         });
         hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(socket), service).await
     });
+    let mut poller = StatusPoller::new(None, PEER_TIMEOUT).with_election_timeout(Duration::from_secs(16));
     poller.clear();
     poller.ask([url]);
     while matches!(poller.answers()[0].reply, Reply::Pending) {

@@ -177,7 +177,7 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
             return Decision::Wait(absent.into_iter().next().unwrap_or(WaitReason::NoCluster));
         }
         let reasons = format!(
-            "{}. If all members have lost their data, run `kvorum restore` for each",
+            "{}. Start the members that may have data. Only if all have lost it, run `kvorum restore` for each",
             describe_silence(peers)
         );
         return Decision::Refuse(BootstrapError::NobodyAnswers { reasons }.into());

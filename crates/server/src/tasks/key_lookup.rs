@@ -22,7 +22,7 @@ pub(crate) async fn run(
     election: Duration,
 ) {
     let mut poller =
-        StatusPoller::new(tls, CALL_INTERVAL).with_pause_min(PAUSE_MIN).with_step_timeout(election);
+        StatusPoller::new(tls, CALL_INTERVAL).with_pause_min(PAUSE_MIN).with_election_timeout(election);
     let mut is_running = false;
     loop {
         tokio::select! {
