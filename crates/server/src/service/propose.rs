@@ -74,11 +74,10 @@ impl Member {
             if !may_be_outdated || attempts.next().is_none() {
                 break outcome;
             }
-            let again = self.identify_author(origin, &command).await?;
-            if again == checked.author || !self.fits_cluster_level(&again) {
-                break outcome;
+            match self.fit_to_cluster_level(self.identify_author(origin, &command).await?) {
+                Some(again) if again != checked.author => checked.author = again,
+                _ => break outcome,
             }
-            checked.author = again;
         };
         if outcome.lacks_rows {
             // Boxed, so that other writes need no memory for it.

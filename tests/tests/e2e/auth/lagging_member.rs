@@ -253,3 +253,18 @@ fn v3_users_of_the_bridge_become_guests_when_only_v2_keeps_its_users() -> anyhow
         )
     })
 }
+
+#[test]
+fn bridged_v3_write_that_overlaps_a_change_of_roles_is_repeated() -> anyhow::Result<()> {
+    at_both_levels(&[BRIDGE], |cluster| {
+        ctl(cluster, "user add root:old; auth enable")?;
+        let login = json!({"name": "root", "password": "old"});
+        let reply = call_v3(cluster.member(LEADER).address(), "auth/authenticate", &login)?;
+        let token = reply["token"].as_str().context("no token")?;
+        let put = format!("\n200 {token} POST /v3/kv/put {}", json!({"key": base64("/a")}));
+        (0..50).try_for_each(|round| {
+            let change = format!(r#"200 {token} POST /v3/auth/role/add {{"name":"r{round}"}}"#);
+            expect_around(cluster, LEADER, &(change + &put.repeat(4)), || Ok(()))
+        })
+    })
+}

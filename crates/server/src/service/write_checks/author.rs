@@ -62,8 +62,16 @@ impl Member {
     }
 
     /// Whether every member can read this author.
-    pub(in crate::service) fn fits_cluster_level(&self, author: &Author) -> bool {
+    pub(super) fn fits_cluster_level(&self, author: &Author) -> bool {
         !matches!(author, Author::V2(_)) || self.node.state.load().logs_v2_authors()
+    }
+
+    /// The author as every member can read it. Below that level, only a user of v3 remains, whose rights applying still checks.
+    pub(in crate::service) fn fit_to_cluster_level(&self, author: Author) -> Option<Author> {
+        match author {
+            Author::V2(v2) if !self.node.state.load().logs_v2_authors() => v2.v3_user(),
+            author => Some(author),
+        }
     }
 
     /// Decides about a write with all changes of users that were acknowledged before it. Returns the author for the command.
@@ -75,16 +83,13 @@ impl Member {
         self.wait_until_caught_up(Consistency::Linearizable).await?;
         let author = self.identify_author(origin, command).await?;
         match self.node.authorize_command(&author, command) {
-            Ok(_) if self.fits_cluster_level(&author) => Ok(author),
-            Ok(None) if let Author::V2(author) = &author => Ok(author.v3_user().unwrap_or_default()),
-            Ok(None) => Ok(author),
-            Ok(Some(condition)) => self.check_v2_node(condition).await.map(|()| Author::Nobody),
+            Ok(Some(condition)) if !self.fits_cluster_level(&author) => self.check_v2_node(condition).await?,
+            Ok(_) => {}
             // Users or roles have just changed. A signed token keeps its revision, and stays refused.
-            Err(AuthOpError::OldRevision) if self.identify_author(origin, command).await? != author => {
-                Ok(author)
-            }
-            Err(why) => Err(auth_error(why)),
+            Err(AuthOpError::OldRevision) if self.identify_author(origin, command).await? != author => {}
+            Err(why) => return Err(auth_error(why)),
         }
+        Ok(self.fit_to_cluster_level(author).unwrap_or_default())
     }
 
     async fn check_v2_node(&self, NodeCondition { path, kinds }: NodeCondition) -> Result<(), ApiError> {
