@@ -75,7 +75,7 @@ x-cluster: &cluster
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_LISTEN_METRICS_URLS: http://127.0.0.1:2381
   # A member uses KVORUM_DEFAULT_X unless it has ETCD_X.
-  # A member that has lost its volume replaces itself, so the first start needs all three. With KVORUM_AUTO_REJOIN=false,
+  # A member that has lost its volume replaces itself. With KVORUM_AUTO_REJOIN=false,
   # you replace such a member yourself. With KVORUM_AUTO_REJOIN=true, additional members can also join without `member add`.
   KVORUM_DEFAULT_AUTO_REPLACE: "${KVORUM_AUTO_REJOIN:-true}"
   KVORUM_DEFAULT_AUTO_REJOIN: "${KVORUM_AUTO_REJOIN:-}"

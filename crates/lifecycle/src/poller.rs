@@ -66,7 +66,7 @@ impl StatusPoller {
     pub fn with_election_timeout(self, election: Duration) -> Self {
         let (step_timeout, first_answer_timeout) =
             (election.max(PEER_TIMEOUT), (election / 2).max(FIRST_ANSWER_TIMEOUT));
-        Self { step_timeout, first_answer_timeout, ..self }
+        Self { first_answer_timeout, step_timeout, ..self }
     }
 
     /// Changes the shortest pause after an answer.

@@ -195,7 +195,8 @@ pub enum WaitReason {
     #[error(
         "{url} may have data, and cannot be asked: {cause}. If this cluster has run before, start {name}, and if no majority has \
          data, run `kvorum recover` beside it. A new cluster needs all initial members. Only if this is the first start and {name} \
-         cannot come, remove it from --initial-cluster on every member, or use a new discovery token"
+         cannot come, remove it from --initial-cluster on every member, or use a new discovery token, and move aside any data that \
+         this attempt has created"
     )]
     InitialMemberSilent {
         /// Its name.

@@ -37,7 +37,7 @@ metadata:
 spec:
   serviceName: {{ quote $fullname }}
   {{- with .Values.forceNewClusterOn }}
-  # No other member runs meanwhile, so forcing again at each start does no harm.
+  # No other member runs meanwhile.
   replicas: 1
   ordinals: {start: {{ splitList "-" . | last }}}
   {{- else }}

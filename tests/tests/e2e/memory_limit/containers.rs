@@ -123,7 +123,7 @@ fn stalled_listings_of_the_same_values_make_room_for_new_keys_needs_root() -> an
 fn large_deletion_is_refused_only_until_the_level_is_raised_needs_root() -> anyhow::Result<()> {
     let mut cluster = prepare_cluster(3)?;
     // The level waits for the third member.
-    cluster.start_members(&[0, 1])?;
+    cluster.bootstrap_without(2)?;
     let address = cluster.member(0).address();
     put_keys(address, &format!("k/{:0123}", 0), 200_000, 0, 0)?;
     let in_txn = json!({"success": [{"request_txn": {"success": [{"request_delete_range": prefix("k")}]}}]});

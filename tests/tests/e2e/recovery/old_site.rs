@@ -91,15 +91,16 @@ fn forced_old_site_alerts_on_both_sides_until_it_rejoins() -> anyhow::Result<()>
     expect_split_brain_until_rejoin(cluster, "forced")
 }
 
-/// Without `--auto-rejoin`, two empty members of three bootstrap, as in etcd.
+/// The recovered member has once started without its volume.
 #[test]
 #[ignore = "make test-full PART=recovery: the gate has a split brain of two recoveries"]
 fn emptied_old_site_that_has_bootstrapped_alerts_on_both_sides_until_it_rejoins() -> anyhow::Result<()> {
-    let mut cluster = isolated_recovery(config()?)?;
+    let mut cluster = recovered_cluster(&config()?)?;
+    cluster.member_mut(0).terminate()?;
     (1..3).try_for_each(|number| cluster.member(number).wipe())?;
-    cluster.start_members(&[1, 2])?;
+    cluster.bootstrap_without(0)?;
     write(&cluster, &[1, 2], "empty")?;
-    cluster.links().heal();
+    cluster.restart(0)?;
     ALL.into_iter().try_for_each(|number| wait_split_brain(cluster.member(number)))?;
     for number in [1, 2] {
         rejoin(cluster.member(number))?;

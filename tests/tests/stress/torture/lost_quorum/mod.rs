@@ -101,7 +101,7 @@ fn under_load(
     let (mut cluster, clients) = (Cluster::start(&config)?, &Clients::default());
     wait_voters(&cluster, size)?;
     if flags.is_empty() {
-        // As with etcd, a majority of emptied members would otherwise bootstrap a cluster while the survivors are down.
+        // As the manual advises after the first start.
         (0..size).for_each(|number| cluster.member_mut(number).setup.state = "existing");
     }
     thread::scope(|scope| {
