@@ -20,7 +20,7 @@ use types::{ClusterId, MemberId, MemberRecord};
 
 pub use lost_directory::LostDirectory;
 pub use reason::{RefuseReason, Verdict, WaitReason};
-pub(crate) use with_data::{describe_member, is_outdated, shows_emptied};
+pub(crate) use with_data::{describe_member, is_outdated, serves_beside_sole_member};
 pub use with_data::{forked_members, refused_forces};
 
 use crate::status::{BackupCheck, MemberStatus, Successor};

@@ -189,8 +189,8 @@ fn check_emptied(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -> Op
         .then_some(Decision::Refuse(RefuseReason::Fenced(Verdict::LostData)))
 }
 
-/// Whether `peer` serves a cluster that knows this sole member by another directory.
-pub(crate) fn shows_emptied(own: &MemberStatus, peer: &MemberStatus) -> bool {
+/// Whether this member has always been alone, and `peer` is another one that serves under the same cluster id.
+pub(crate) fn serves_beside_sole_member(own: &MemberStatus, peer: &MemberStatus) -> bool {
     let has_always_been_alone = own.members.len() == 1 && own.records().directories.len() == 1;
     let is_bootstrapped = !own.is_restored() && own.parent.is_none();
     has_always_been_alone
@@ -198,6 +198,11 @@ pub(crate) fn shows_emptied(own: &MemberStatus, peer: &MemberStatus) -> bool {
         && peer.cluster == own.cluster
         && peer.member != own.member
         && peer.has_leader()
+}
+
+/// Whether `peer` serves a cluster that knows this sole member by another directory.
+fn shows_emptied(own: &MemberStatus, peer: &MemberStatus) -> bool {
+    serves_beside_sole_member(own, peer)
         && own.members.iter().any(|sole| peer.member_at(&sole.peer_urls).is_some())
         && peer.directory_of(own.member).is_some_and(|id| Some(id) != own.directory_of(own.member))
 }

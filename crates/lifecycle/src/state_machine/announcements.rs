@@ -18,7 +18,7 @@ use types::{MemberId, Term};
 
 use super::pins::other_urls;
 use super::{Observation, RunAction};
-use crate::decision::{Answer, shows_emptied};
+use crate::decision::{Answer, serves_beside_sole_member};
 use crate::relation::Relation;
 use crate::{MemberStatus, PeerRecords, Phase};
 
@@ -87,7 +87,7 @@ impl Announcements {
         let unsigned = self
             .unsigned
             .drain(..)
-            .filter(|peer| seen.trusts_unknown_peers && shows_emptied(&seen.own, peer));
+            .filter(|peer| seen.trusts_unknown_peers && serves_beside_sole_member(&seen.own, peer));
         statuses.extend(
             unsigned.map(|peer| without_choices(MemberStatus { recovery: None, parent: None, ..peer })),
         );

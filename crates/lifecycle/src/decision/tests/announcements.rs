@@ -150,3 +150,14 @@ fn unknown_peer_stops_an_emptied_sole_member_only_if_it_is_trusted() {
         assert_eq!(receiver.is_stopped_by(grown, UNKNOWN_KEY, &[]), trusts_unknown_peers);
     }
 }
+
+#[test]
+fn sole_member_reports_a_cluster_that_no_longer_lists_it_and_keeps_serving() {
+    let sole = MemberStatus { phase: Phase::Running, members: vec![record(3, true)], ..bootstrapped(3) };
+    let history = Some(types::HistoryState::Named(types::HistoryId(0x77), types::Index(2)));
+    let mut receiver = Receiver::new(started(3, with_leader(MemberStatus { history, ..sole })));
+    receiver.seen.trusts_unknown_peers = true;
+    let shrunk = MemberStatus { members: vec![record(1, true)], ..running(1, 40) };
+    assert!(!receiver.is_stopped_by(started(1, with_leader(shrunk)), UNKNOWN_KEY, &[]));
+    assert!(receiver.machine.has_split_brain(Instant::now()));
+}
