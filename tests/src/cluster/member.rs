@@ -162,6 +162,16 @@ impl Member {
         id.context("the history gets no id")
     }
 
+    /// Waits until it has stored the ids of at least `count` data directories, including its own.
+    pub fn wait_recorded_directories(&self, count: usize) -> anyhow::Result<()> {
+        let recorded = || {
+            let file = std::fs::read(self.data_dir().join("member/peers")).ok()?;
+            Some(serde_json::from_slice::<serde_json::Value>(&file).ok()?["directories"].as_object()?.len())
+        };
+        until(TIMEOUT, || recorded().filter(|found| *found >= count).map(drop))
+            .with_context(|| format!("{} has recorded {:?} directories", self.setup.name, recorded()))
+    }
+
     /// Waits until it knows no leader. On a busy machine, this can take longer than `kvorum recover` waits for it.
     pub fn wait_no_leader(&self) -> anyhow::Result<()> {
         let has_none = || self.peer_status().ok()?["leaderUrls"].as_array()?.is_empty().then_some(());

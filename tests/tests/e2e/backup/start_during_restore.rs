@@ -118,10 +118,24 @@ fn running_member_that_missed_a_restore_turns_clients_away_while_it_sees_that() 
 
 #[test]
 fn member_restored_a_second_time_does_not_elect_a_lagging_one() -> anyhow::Result<()> {
+    check_second_restore_elects_nobody(true, "another data directory")
+}
+
+/// A member stores the directories of its peers a moment after it has met them.
+#[test]
+fn member_restored_a_second_time_does_not_elect_one_that_has_not_recorded_it() -> anyhow::Result<()> {
+    check_second_restore_elects_nobody(false, "has served since a restore")
+}
+
+fn check_second_restore_elects_nobody(has_record: bool, refusal: &str) -> anyhow::Result<()> {
     let (mut cluster, snapshot) = lose_cluster()?;
     (0..3).try_for_each(|number| restore_snapshot(&cluster, number, &snapshot, "tests"))?;
     cluster.start_all()?;
+    ALL.into_iter().try_for_each(|number| cluster.member(number).wait_recorded_directories(3))?;
     cluster.kill_members(&[2])?;
+    if !has_record {
+        fs::remove_file(cluster.member(2).data_dir().join("member/peers"))?;
+    }
     write(&cluster, &[0, 1], "second")?;
     cluster.kill_members(&[1])?;
     lose_volumes(&mut cluster, &[0])?;
@@ -129,7 +143,7 @@ fn member_restored_a_second_time_does_not_elect_a_lagging_one() -> anyhow::Resul
 
     cluster.spawn_member(0)?;
     cluster.spawn_member(2)?;
-    expect_log(cluster.member(2), &["another data directory"])?;
+    expect_log(cluster.member(2), &[refusal])?;
     cluster.spawn_member(1)?;
     expect_value(&cluster, &[2, 1], "second")?;
     ensure!(!cluster.member(0).is_healthy(), "it serves under its old id");
