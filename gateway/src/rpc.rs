@@ -98,6 +98,7 @@ calls! {
     History = "kvorumpb.Keyspace" "History" "/keyspace/history";
     KeyVersions = "kvorumpb.Keyspace" "KeyVersions" "/keyspace/versions";
     CompareMembers = "kvorumpb.Keyspace" "CompareMembers" "/keyspace/compare";
+    LevelRaise = "kvorumpb.Levels" "LevelRaise" "/level/raise";
     SiteList = "kvorumpb.Sites" "SiteList" "/site/list";
     SitePromote = "kvorumpb.Sites" "SitePromote" "/site/promote";
     Watch = "etcdserverpb.Watch" "Watch" "/watch";

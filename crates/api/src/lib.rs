@@ -88,6 +88,15 @@ pub struct KvHash {
     pub revision: Revision,
 }
 
+/// The cluster's level before and after an operator has raised it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LevelChange {
+    /// The level before.
+    pub previous: u32,
+    /// The level now, which is the same if no member supports a higher one.
+    pub level: u32,
+}
+
 /// The content hashes of all members after the same entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberComparison {

@@ -16,7 +16,7 @@ use types::{
 
 use crate::{
     AddedMember, AlarmAction, ApiError, AppendRates, AuthReply, AuthRequest, Caller, ClusterEvent, Compact,
-    Consistency, ConsoleApi, Downgrade, GrantedLease, Header, HealthError, KvHash, LeaseStatus,
+    Consistency, ConsoleApi, Downgrade, GrantedLease, Header, HealthError, KvHash, LeaseStatus, LevelChange,
     MemberComparison, MemberVersionReport, RaftStats, RangeStream, Reply, Snapshot, SnapshotOptions,
     StageLatencies, Stats, Status, V2Auth, V2Caller, V2Reply, V2Ttl, V2Watcher, V2Writer, WatchStream,
 };
@@ -265,6 +265,9 @@ pub trait MaintenanceApi {
 
     /// Has all members hash their content at the same index, and waits for the hashes.
     async fn compare_members(&self, caller: &Caller) -> Result<Reply<MemberComparison>, ApiError>;
+
+    /// Raises the cluster to the level of its newest member, or names the members that hold it back.
+    async fn raise_level(&self, caller: &Caller) -> Result<Result<Reply<LevelChange>, String>, ApiError>;
 
     /// A snapshot of all data, for backups. It has every write that was acknowledged before the call, unless the options allow a
     /// stale one, or the member has lost its directory and may have the last copy.

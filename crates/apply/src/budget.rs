@@ -23,9 +23,6 @@ type SpillHook<T = ()> = Arc<dyn Fn(&Store) -> T + Send + Sync>;
 pub struct MemoryBudget {
     /// The size of changes above which their rows are written early.
     pub spill_bytes: usize,
-    /// The same below [`types::SPILL_LEVEL`]. An older version cannot open the database after a crash in an entry that
-    /// has spilled, but without spilling, the member might never get past it.
-    pub old_level_spill_bytes: usize,
     /// Called after rows were written early. It may block.
     pub on_spill: SpillHook,
     /// Called when changes reach the size for a spill. They are still held up to the size that it returns.
@@ -43,19 +40,12 @@ impl MemoryBudget {
     /// For a member with this memory limit, in bytes.
     pub fn for_member(limit: Option<u64>) -> Self {
         let limit_bytes = limit.and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX);
-        let old_level_spill_bytes = MemoryPlan::for_limit(limit).unwritten_rows.max(SPILL_BYTES);
         Self {
             spill_bytes: SPILL_BYTES,
-            old_level_spill_bytes,
             on_spill: Arc::new(|_| {}),
             measure_spill_threshold: Arc::new(|_| 0),
             limit_bytes,
         }
-    }
-
-    /// For a database that is discarded after a crash, so that its level does not matter.
-    pub fn for_draft(limit: Option<u64>) -> Self {
-        Self { old_level_spill_bytes: SPILL_BYTES, ..Self::for_member(limit) }
     }
 
     /// The memory for the rows in the outcomes of an entry, beside [`crate::StateMachine::resident_bytes`]. `None` if there

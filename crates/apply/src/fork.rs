@@ -7,8 +7,8 @@ use bytes::Bytes;
 use mvcc::Writer;
 use serde::{Deserialize, Serialize};
 use types::{
-    ClusterHistory, HISTORY_ROW, HistoryId, Key, LEVEL, LeaseId, MemberId, MemberRecord, Put,
-    REVISION_BUMP_DEFAULT, RecoveryRecord, Revision, RevisionClock, Sites, Term, Txn, TxnOp,
+    ClusterHistory, HISTORY_ROW, HistoryId, Key, LeaseId, MemberId, MemberRecord, Put, REVISION_BUMP_DEFAULT,
+    RecoveryRecord, Revision, RevisionClock, Sites, Term, Txn, TxnOp,
 };
 
 use crate::first_entry::stage_last_jump;
@@ -157,7 +157,6 @@ impl StateMachine {
         }
         self.store.write(batch)?;
         writer.publish();
-        self.level = None;
         Ok(self.store.flush()?)
     }
 
@@ -216,7 +215,8 @@ impl StateMachine {
         sites: Sites,
         batch: &mut Batch<'_>,
     ) -> Result<(), StoreError> {
-        crate::level::raise_cluster_level(&self.store, LEVEL, batch)?;
+        // A version below that level would misread the record.
+        crate::level::raise_cluster_level(&self.store, types::SERVING_LEVEL_MIN, batch)?;
         for member in &removed {
             self.alarms.disarm_member(member.id, batch);
             member.peer_urls.iter().for_each(|url| batch.put(Family::Meta, &vacant_url_key(url), &[]));

@@ -34,7 +34,7 @@ use lease::Leases;
 use membership::Members;
 use mvcc::{Changes, IndexPart, KeyIndexLoader, LoadedIndexPart, Mvcc};
 use quota::Alarms;
-use types::{Index, MemberRecord, Revision, SPILL_LEVEL, Term};
+use types::{Index, MemberRecord, Revision, Term};
 use v2auth::V2Auth;
 use v2store::V2Store;
 
@@ -113,8 +113,6 @@ pub struct StateMachine {
     command_labels: Vec<Option<&'static str>>,
     budget: MemoryBudget,
     filter: Option<CommandFilter>,
-    /// The cluster's level, once it was read.
-    level: Option<u32>,
     pending: Option<PendingHistory>,
 }
 
@@ -145,7 +143,6 @@ impl StateMachine {
             budget: MemoryBudget::default(),
             filter: None,
             guest_rights: GuestRights::default(),
-            level: None,
             pending: first_entry::load_pending(&store)?,
             mvcc: Arc::new(mvcc),
             leases: Arc::new(leases),
@@ -224,7 +221,6 @@ impl StateMachine {
         }
         self.members.replace_all(members, &mut batch);
         batch.delete(backend::Family::Meta, types::LEVEL_ROW);
-        self.level = None;
         self.fingerprint = self.fingerprint.chain_restore(members, bump_revision);
         self.position.write_to_batch(self.fingerprint, &mut batch);
         self.store.write(batch)?;
@@ -321,7 +317,6 @@ impl StateMachine {
         run: impl IntoIterator<Item = &'e Entry>,
         end: Option<Revision>,
     ) -> Result<AppliedBatch, ApplyError> {
-        let level = self.level.map_or_else(|| cluster_level(&self.store), Ok)?;
         let response_memory = self.budget.response_memory_bytes(self.resident_bytes());
         let measure_threshold = || (self.budget.measure_spill_threshold)(&self.store);
         let on_spill = |moves| {
@@ -330,8 +325,7 @@ impl StateMachine {
         };
         let mut batch = self.store.batch();
         let mut writer = self.mvcc.begin_write();
-        let MemoryBudget { spill_bytes, old_level_spill_bytes, .. } = self.budget;
-        writer.spill_above(if level < SPILL_LEVEL { old_level_spill_bytes } else { spill_bytes }, &on_spill);
+        writer.spill_above(self.budget.spill_bytes, &on_spill);
         writer.defer_spill(&measure_threshold);
         let mut position = self.position;
         let mut outcomes = Vec::new();
@@ -419,7 +413,6 @@ impl StateMachine {
             (changes.after, self.pending) = (revision, None);
         }
         self.leases.drop_revoked();
-        self.level = (!is_hash_due).then_some(level);
         (self.position, self.fingerprint, self.is_hash_due) = (position, fingerprint, is_hash_due);
         self.fingerprints.extend(position.index, &fingerprints);
         Ok(AppliedBatch { outcomes, changes })

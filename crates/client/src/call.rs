@@ -78,6 +78,12 @@ impl Call for kvorumpb::PrefixStatsRequest {
     }
 }
 
+impl Call for kvorumpb::LevelRaiseRequest {
+    type Reply = kvorumpb::LevelRaiseResponse;
+    const PATH: &'static str = "/kvorumpb.Levels/LevelRaise";
+    const REPEATABLE: bool = true;
+}
+
 impl Call for kvorumpb::SiteListRequest {
     type Reply = kvorumpb::SiteListResponse;
     const PATH: &'static str = "/kvorumpb.Sites/SiteList";

@@ -8,7 +8,9 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
-use crate::{DataDirError, FORMAT, io_error, sync, write_format};
+use types::SERVING_LEVEL_MIN;
+
+use crate::{DataDirError, io_error, read_format, sync, write_format};
 
 /// A file in the directory `member`. Each is replaced atomically and durably.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,10 +59,10 @@ impl RecoveryFile {
         }
     }
 
-    /// Creates or replaces it. Before a plan, the format is raised, because older versions would ignore that.
+    /// Creates or replaces it. Before a plan, the format is raised far enough to keep out the versions that would ignore it.
     pub fn write(self, member: &Path, content: &[u8]) -> Result<(), DataDirError> {
-        if self == Self::Plan {
-            write_format(member, FORMAT)?;
+        if self == Self::Plan && read_format(member, member)? < Some(SERVING_LEVEL_MIN) {
+            write_format(member, SERVING_LEVEL_MIN)?;
         }
         let (path, temp) = (member.join(self.name()), member.join(format!("{}.tmp", self.name())));
         let fill = |file: &mut File| {

@@ -57,7 +57,7 @@ impl DataDirImport {
         v2_tree::stage_tree(&found.json, &mut users, &mut batch)?;
         store.write(batch)?;
         let machine =
-            StateMachine::open(Arc::clone(store))?.with_memory_budget(apply::MemoryBudget::for_draft(None));
+            StateMachine::open(Arc::clone(store))?.with_memory_budget(apply::MemoryBudget::for_member(None));
         let mut import = Self {
             applier: Applier::open(&machine)?,
             machine,

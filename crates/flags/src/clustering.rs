@@ -309,7 +309,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "downgrade-check-time",
         Duration,
         "5s",
-        "--max-level keeps a rollback possible instead",
+        "a rollback stays possible until `kvorumctl raise-level`",
     ),
     renamed_flag(Clustering, "experimental-downgrade-check-time", Duration, "5s", "downgrade-check-time"),
     ignored_flag(

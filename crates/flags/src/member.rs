@@ -181,7 +181,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "max-level",
         Unsigned,
         "0",
-        "The cluster's level rises no higher than this, so that an upgrade can be rolled back. 0 is no limit.\n\
+        "The cluster's level rises no higher than this, even by `kvorumctl raise-level`. 0 is no limit, and 1 to 6 count as 7.\n\
          It never lowers a level. See docs/operations/upgrade.md.",
     ),
     ignored_flag(Member, "backend-bbolt-freelist-type", Choice(&["array", "map", ""]), "map", BBOLT),

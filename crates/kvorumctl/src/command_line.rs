@@ -75,6 +75,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "defrag",
             "move-leader",
             "site",
+            "raise-level",
             "downgrade",
         ],
     ),

@@ -2,7 +2,7 @@
 //!
 //! Such a member cannot ask whether its cluster has grown. Only a call keeps it from serving an empty store beside that cluster.
 //!
-//! INVARIANT: the wait is longer than the longest gap between two calls of a member that reaches it, also one of version 0.9.
+//! INVARIANT: the wait is longer than the longest gap between two calls of a member that reaches it.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ pub const CALL_INTERVAL: Duration = Duration::from_millis(500);
 pub const LOCAL_CALL_WAIT: Duration = CALL_INTERVAL.saturating_add(CLOSED_PORT_INTERVAL);
 /// TCP repeats an unanswered SYN after this time (RFC 6298). Before Linux 6.5, the next one would come after [`PEER_TIMEOUT`].
 const SYN_RETRANSMISSION: Duration = Duration::from_secs(1);
-/// The longest time without a SYN to a silent machine: the rest of an attempt, and the pause. Since version 0.10, a member
-/// sends one in each [`net::SYN_INTERVAL`], so that several may be lost.
+/// The longest time without a SYN to a silent machine: the rest of an attempt, and the pause. A member
+/// also sends one in each [`net::SYN_INTERVAL`], so that several may be lost.
 const SYN_GAP_MAX: Duration = PEER_TIMEOUT.saturating_sub(SYN_RETRANSMISSION).saturating_add(CALL_INTERVAL);
 
 // A filter can drop packets on loopback too.

@@ -111,7 +111,7 @@ pub struct MemoryPlan {
     /// Messages that wait for one peer.
     pub peer_queue: usize,
 
-    /// Rows that cannot be written yet, where the free memory is not measured: during a start, and before an upgrade is finished.
+    /// Rows that cannot be written yet, where the free memory is not measured yet: during a start.
     pub unwritten_rows: usize,
     /// The keys and values in the outcomes of one entry.
     pub outcomes: usize,

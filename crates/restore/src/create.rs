@@ -377,13 +377,13 @@ fn reset_membership(
 
 /// Opens the state in a database that is being restored, to apply entries to it.
 pub(crate) fn open_machine(database: &Path) -> Result<StateMachine, RestoreError> {
-    let budget = apply::MemoryBudget::for_draft(memory::MemoryLimit::detect().bytes());
+    let budget = apply::MemoryBudget::for_member(memory::MemoryLimit::detect().bytes());
     Ok(StateMachine::open(Arc::new(open_store(database)?))?.with_memory_budget(budget))
 }
 
 /// Opens the state without the index of its v3 keys, which saves a scan and their memory. It must not apply entries.
 pub(crate) fn open_without_keys(store: Store) -> Result<StateMachine, apply::OpenError> {
-    let budget = apply::MemoryBudget::for_draft(memory::MemoryLimit::detect().bytes());
+    let budget = apply::MemoryBudget::for_member(memory::MemoryLimit::detect().bytes());
     Ok(StateMachine::open_with_index_loader(Arc::new(store), None, 1, |_| Vec::new())?
         .with_memory_budget(budget))
 }

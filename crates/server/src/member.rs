@@ -167,6 +167,7 @@ impl Member {
             }
             let token_sync = &self.node.authenticator.token_sync;
             token_sync.start_full_fetch(&self.node.transport);
+            crate::tasks::upgrade::reach_serving_level(&self.node).await;
             if self.node.config.checks.initial_corrupt_check
                 && !self.node.shared.is_initial_corrupt_check_done()
             {
@@ -201,8 +202,7 @@ impl Member {
     /// Whether the cluster knows this member's client URLs, and the initial corruption check, if any, has run.
     pub(crate) fn has_joined(&self) -> bool {
         let replicated = self.node.state.load();
-        replicated.members.get(self.id).is_some_and(|member| !member.client_urls.is_empty())
-            && !apply::EtcdConversionRecord::is_member_unpublished(&replicated.store, self.id)
+        replicated.members.get(self.id).is_some_and(|member| replicated.is_published(&member))
             && (!self.node.config.checks.initial_corrupt_check
                 || self.node.shared.is_initial_corrupt_check_done())
     }

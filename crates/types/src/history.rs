@@ -8,7 +8,7 @@ use std::fmt;
 
 use crate::{Index, MemberId, MemberRecord, SiteName};
 
-/// From this level on, the history has an id. One entry raises the cluster to it and gives the id.
+/// The entry that gives the history its id also raises the cluster to this level.
 pub const HISTORY_LEVEL: u32 = 3;
 
 /// The key of the database row with the [`ClusterHistory`]. A restored cluster does not inherit it.

@@ -13,6 +13,12 @@ pub const FIRST_LEVEL: u32 = 1;
 /// Level 9 adds the author of a v2 write, and requires members to prove who they are.
 pub const LEVEL: u32 = 9;
 
+/// The level of the previous release. An existing cluster rises only so far by itself, so that an upgrade can be rolled back.
+pub const PREVIOUS_LEVEL: u32 = 8;
+
+/// No member serves below this level. Every version that can run beside this one supports it, so it needs nobody's answer.
+pub const SERVING_LEVEL_MIN: u32 = 7;
+
 /// The level from which a write that v2's users govern carries its author.
 pub const V2_AUTHOR_LEVEL: u32 = 9;
 
@@ -21,9 +27,6 @@ pub const REVISION_CLOCK_LEVEL: u32 = 8;
 
 /// The level from which a simple token can be ended.
 pub const LOGOUT_LEVEL: u32 = 8;
-
-/// The level from which a member writes the rows of a large entry early.
-pub const SPILL_LEVEL: u32 = 7;
 
 /// The storage version that snapshots for operators record. The schema of etcd 3.7 is that of 3.6, which refuses a file
 /// with a later version. Older versions ignore it.

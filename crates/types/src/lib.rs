@@ -42,8 +42,8 @@ pub use kv::{
 };
 pub use lease::LeaseChange;
 pub use level::{
-    FIRST_LEVEL, LEVEL, LEVEL_ROW, LOGOUT_LEVEL, REVISION_CLOCK_LEVEL, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL,
-    V2_AUTHOR_LEVEL,
+    FIRST_LEVEL, LEVEL, LEVEL_ROW, LOGOUT_LEVEL, PREVIOUS_LEVEL, REVISION_CLOCK_LEVEL, SERVING_LEVEL_MIN,
+    SNAPSHOT_STORAGE_VERSION, V2_AUTHOR_LEVEL,
 };
 pub use limits::{Limits, QUOTA_FULL_PERCENT, QUOTA_ROOM_PERCENT};
 pub use member::{Alarm, AlarmKind, DEFAULT_MEMBER_NAME, MemberRecord, MembershipError};
@@ -52,7 +52,7 @@ pub use prefix_stats::{KeyGroup, KeyGroups, KeyStats, PrefixStatsPage, PrefixSta
 pub use revision::{FORCED_TERMS, Index, Revision, Term};
 pub use revision_clock::{ClockError, REVISION_BUMP_DEFAULT, RevisionClock};
 pub use secret::{PASSWORD_BYTES_MAX, Secret};
-pub use site::{MemberHealth, MemberSite, SITES_LEVEL, SiteName, SiteNameError, SiteSurvey, Sites};
+pub use site::{MemberHealth, MemberSite, SiteName, SiteNameError, SiteSurvey, Sites};
 pub use url::{MemberUrl, Scheme, UrlError, parse_urls};
 pub use v2_sizes::{V2Size, V2Sizes, V2SizesQuery};
 pub use watch::{SharedEvent, WatchId, WatchSpec};

@@ -7,8 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Index, MemberId, MemberRecord};
 
-/// From this level on, the log may have entries about sites.
-pub const SITES_LEVEL: u32 = 6;
 /// The longest name of a site, in bytes.
 const NAME_BYTES_MAX: usize = 63;
 /// A learner that is further behind gets no vote.

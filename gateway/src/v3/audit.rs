@@ -102,7 +102,7 @@ audited! {
     without_details: pb::LeaseLeasesRequest, pb::StatusRequest, pb::HashRequest, pb::HashKvRequest,
         pb::SnapshotRequest, pb::MemberListRequest, pb::AuthEnableRequest, pb::AuthDisableRequest, pb::AuthStatusRequest,
         pb::AuthUserListRequest, pb::AuthRoleListRequest, health::HealthCheckRequest, kvorumpb::UsageRequest,
-        kvorumpb::HistoryRequest, kvorumpb::CompareMembersRequest, kvorumpb::SiteListRequest;
+        kvorumpb::HistoryRequest, kvorumpb::CompareMembersRequest, kvorumpb::LevelRaiseRequest, kvorumpb::SiteListRequest;
     |request, entry|
     pb::DeleteRangeRequest => entry.add_key(request.key.clone(), request.range_end.clone()),
     pb::PutRequest => {

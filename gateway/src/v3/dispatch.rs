@@ -58,6 +58,7 @@ macro_rules! with_unary {
             $crate::rpc::Rpc::History => { let $act = $crate::v3::history::history; $run }
             $crate::rpc::Rpc::KeyVersions => { let $act = $crate::v3::history::key_versions; $run }
             $crate::rpc::Rpc::CompareMembers => { let $act = $crate::v3::unary::compare_members; $run }
+            $crate::rpc::Rpc::LevelRaise => { let $act = $crate::v3::unary::level_raise; $run }
             $crate::rpc::Rpc::SiteList => { let $act = $crate::v3::sites::site_list; $run }
             $crate::rpc::Rpc::SitePromote => { let $act = $crate::v3::sites::site_promote; $run }
             $($other => $other_run,)*

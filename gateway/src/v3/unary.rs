@@ -144,6 +144,17 @@ pub(crate) async fn compare_members(
     })
 }
 
+pub(crate) async fn level_raise(
+    member: &Arc<dyn Member>,
+    caller: &Caller,
+    _request: kvorumpb::LevelRaiseRequest,
+) -> Result<kvorumpb::LevelRaiseResponse, RpcError> {
+    let refused = |obstacles| RpcError::new(Code::FailedPrecondition, format!("kvorum: {obstacles}"));
+    let reply = member.raise_level(caller).await?.map_err(refused)?;
+    let header = Some(convert::header_to_proto(reply.header));
+    Ok(kvorumpb::LevelRaiseResponse { header, previous_level: reply.body.previous, level: reply.body.level })
+}
+
 pub(crate) async fn defragment(
     member: &Arc<dyn Member>,
     caller: &Caller,

@@ -534,6 +534,10 @@ impl MaintenanceApi for FakeMember {
         Err(ApiError::Unserved)
     }
 
+    async fn raise_level(&self, _: &Caller) -> Result<Result<Reply<api::LevelChange>, String>, ApiError> {
+        Err(ApiError::Unserved)
+    }
+
     async fn recent_events(&self, _: &Caller) -> Result<Vec<ClusterEvent>, ApiError> {
         Err(ApiError::Unserved)
     }

@@ -165,8 +165,9 @@ impl Member {
     /// Waits until it has stored the ids of at least `count` data directories, including its own.
     pub fn wait_recorded_directories(&self, count: usize) -> anyhow::Result<()> {
         let recorded = || {
-            let file = std::fs::read(self.data_dir().join("member/peers")).ok()?;
-            Some(serde_json::from_slice::<serde_json::Value>(&file).ok()?["directories"].as_object()?.len())
+            let file = fs::read_to_string(self.data_dir().join("member/peers")).ok()?;
+            let (_header, records) = file.split_once('\n')?;
+            Some(serde_json::from_str::<serde_json::Value>(records).ok()?["directories"].as_object()?.len())
         };
         until(TIMEOUT, || recorded().filter(|found| *found >= count).map(drop))
             .with_context(|| format!("{} has recorded {:?} directories", self.setup.name, recorded()))

@@ -5,6 +5,7 @@
 //! test has failed: then the directory with data and logs is kept, and its path is printed.
 
 mod lag;
+mod level;
 pub mod links;
 mod member;
 mod packet_link;
@@ -287,14 +288,16 @@ impl Cluster {
         numbers.iter().try_for_each(|number| self.member_mut(*number).kill())
     }
 
-    /// Starts all stopped processes at once, and waits until they are ready.
+    /// Starts all stopped processes at once, and waits until they are ready. A new cluster has then reached its level.
     pub fn start_all(&mut self) -> anyhow::Result<()> {
+        let is_new = self.members.iter().all(|member| member.format().is_none());
         for number in 0..self.members.len() {
             if !self.member_mut(number).is_running() {
                 self.spawn_member(number)?;
             }
         }
-        self.wait_ready()
+        self.wait_ready()?;
+        if is_new { self.wait_highest_level() } else { Ok(()) }
     }
 
     /// Waits until every process is ready.

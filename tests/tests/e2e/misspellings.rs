@@ -88,6 +88,7 @@ const V3_REQUESTS: &str = r#"
 400 POST /v3/maintenance/downgrade {"action":"VALIDATE","version":"1.0"}
 400 POST /v3/maintenance/transfer-leadership {"targetID":7}
 200 POST /v3/admission/usage {"v2_user":"","v2_password":""}
+200 POST /v3/level/raise {}
 200 POST /v3/site/list {"linearizable":true}
 400 POST /v3/site/promote {"site":"west","accept_fewer_failures":true}
 200 POST /v3/cluster/member/list {"linearizable":true}

@@ -186,9 +186,3 @@ pub(crate) fn file_checksums(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, u32
     }
     Ok(found)
 }
-
-/// Waits until `member` proposes a v2 write at once. At the lower levels of a new cluster, it first waits for a read index.
-pub(crate) fn wait_v2_author_level(member: &::tests::cluster::Member) -> anyhow::Result<()> {
-    let wanted = f64::from(types::V2_AUTHOR_LEVEL)..;
-    ::tests::metrics::wait_metric(member.address(), "kvorum_cluster_level", "", wanted).map(drop)
-}

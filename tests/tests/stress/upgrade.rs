@@ -1,6 +1,5 @@
 //! A rolling upgrade from the last release, which `.ci/released` builds.
 
-use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
@@ -11,16 +10,13 @@ use ::tests::operator_actions::save_snapshot;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, repository_root, revision_clock, until};
 use anyhow::{Context, ensure};
-use types::LEVEL;
+use types::{LEVEL, PREVIOUS_LEVEL, SERVING_LEVEL_MIN};
 
 use crate::torture::storage::load::BackgroundLoad;
 
 /// Version 0.10.0.
 pub(crate) const LAST_RELEASE: &str = "ad2cb37d";
-/// The level and the format of that version.
-pub(crate) const LAST_LEVEL: u32 = 8;
-pub(crate) const HELD: &str = "--max-level=8";
-const OLD_FORMAT: &str = "kvorum 8\n";
+const ROOT: &str = "--user=root:secret";
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// Checked operations between two steps.
 const OPERATIONS: u64 = 2_000;
@@ -31,32 +27,30 @@ pub(crate) fn build_release(commit: &str) -> anyhow::Result<ServerBinary> {
     Ok(ServerBinary { path: String::from_utf8(built.stdout)?.trim().into(), flavor: ServerKind::Kvorum })
 }
 
-fn read_format(cluster: &Cluster, number: usize) -> std::io::Result<String> {
-    fs::read_to_string(cluster.member(number).data_dir().join("member/format"))
+fn raise_level(cluster: &Cluster, members: &[usize], flags: &[&str]) -> anyhow::Result<String> {
+    let endpoints: Vec<_> = members.iter().map(|number| cluster.member(*number).setup.client_url()).collect();
+    kvorumctl(&[&["--endpoints", &endpoints.join(","), "raise-level"], flags].concat())
 }
 
-fn wait_for_format(cluster: &Cluster, wanted: &str) -> anyhow::Result<()> {
-    let has_it = |number| read_format(cluster, number).is_ok_and(|format| format == wanted);
-    until(TIMEOUT, || (0..cluster.len()).all(has_it).then_some(())).context("the level is not raised")
+fn replace_program(cluster: &mut Cluster, number: usize, program: &ServerBinary) -> anyhow::Result<()> {
+    cluster.member_mut(number).terminate()?;
+    cluster.member_mut(number).set_program(program);
+    cluster.restart(number)
 }
 
 #[test]
 #[ignore = "make test-full PART=upgrades: builds a release"]
-fn whole_upgrade_at_a_held_level_is_killed_and_rolled_back() -> anyhow::Result<()> {
+fn whole_upgrade_is_killed_and_rolled_back() -> anyhow::Result<()> {
     let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
     for (all, with_tls) in [(&[0, 1, 2][..], false), (&[0, 1, 2], true), (&[0], false)] {
         let flags = ["--bcrypt-cost=4", "--corrupt-check-time=1s"];
         let settings = ClusterConfig::new(&old, all.len()).on_disk().with_flags(&flags);
         let mut cluster = Cluster::start(&if with_tls { settings.with_tls() } else { settings })?;
-        wait_for_format(&cluster, OLD_FORMAT)?;
+        cluster.wait_level(PREVIOUS_LEVEL)?;
         let load = BackgroundLoad::start(&cluster, 1, false)?;
         for number in all.iter().copied() {
             load.wait_more_operations(OPERATIONS)?;
-            let member = cluster.member_mut(number);
-            member.terminate()?;
-            member.set_program(&new);
-            member.setup.flags.push(HELD.to_owned());
-            cluster.restart(number)?;
+            replace_program(&mut cluster, number, &new)?;
         }
         load.wait_more_operations(OPERATIONS)?;
         cluster.kill_members(all)?;
@@ -66,15 +60,11 @@ fn whole_upgrade_at_a_held_level_is_killed_and_rolled_back() -> anyhow::Result<(
             let member = cluster.member_mut(number);
             member.kill()?;
             member.set_program(&old);
-            member.setup.flags.pop();
             cluster.restart(number)?;
         }
         load.wait_more_operations(OPERATIONS)?;
         load.finish()?;
-        for number in all {
-            let format = read_format(&cluster, *number)?;
-            ensure!(format == OLD_FORMAT, "the level was not held: {format}");
-        }
+        cluster.wait_level(PREVIOUS_LEVEL)?;
         cluster.mark_passed()?;
     }
     Ok(())
@@ -111,18 +101,19 @@ fn check_rolling_upgrade(configure: fn(ClusterConfig) -> ClusterConfig) -> anyho
             || kvorumctl(&["snapshot", "restore", &archive, &format!("--to-revision={wanted}"), &target]);
         until(TIMEOUT, || restore().ok()).map_or_else(restore, Ok)
     };
-    wait_for_format(&cluster, OLD_FORMAT)?;
+    cluster.wait_level(PREVIOUS_LEVEL)?;
     let load = BackgroundLoad::start(&cluster, 1, true)?;
     for (number, program) in [(0, &new), (1, &new), (0, &old), (0, &new), (2, &new)] {
         load.wait_more_operations(OPERATIONS)?;
-        ensure!(read_format(&cluster, 1)? == OLD_FORMAT, "the level was raised while an old member ran");
+        let refusal =
+            raise_level(&cluster, &[2, 1, 0], &[ROOT]).err().context("it rises beside an old member")?;
+        ensure!(refusal.to_string().contains("an older version"), "{refusal}");
         ensure_restorable(&cluster)?;
-        cluster.member_mut(number).terminate()?;
-        cluster.member_mut(number).set_program(program);
-        cluster.restart(number)?;
+        replace_program(&mut cluster, number, program)?;
     }
-    let new_format = format!("kvorum {LEVEL}\n");
-    wait_for_format(&cluster, &new_format)?;
+    load.wait_more_operations(OPERATIONS)?;
+    ensure!(raise_level(&cluster, &[2], &[ROOT])?.contains(&format!("from {PREVIOUS_LEVEL} to {LEVEL}")));
+    cluster.wait_level(LEVEL)?;
     load.wait_more_operations(OPERATIONS)?;
     ensure_restorable(&cluster)?;
     let doctor =
@@ -162,19 +153,20 @@ fn last_release_restores_a_jumped_snapshot_and_opens_a_restore_until_its_level_r
     let mut cluster = Cluster::start(&ClusterConfig::new(&new, 1))?;
     write_both_apis(cluster.member(0), None)?;
     let file = save_snapshot(&cluster, 0)?.display().to_string();
-    let restore = |cluster: &mut Cluster, program: &ServerBinary, flags: &[&str]| {
+    let restore = |cluster: &mut Cluster, program: &ServerBinary| {
         let member = cluster.member_mut(0);
         member.kill()?;
         member.wipe()?;
         member.set_program(program);
-        let output = member.restore_command(&[&file, "--yes"]).args(flags).output()?;
+        let output = member.restore_command(&[&file, "--yes"]).output()?;
         ensure!(output.status.success(), "{output:?}");
         Ok(())
     };
     let since = revision_clock::now();
-    restore(&mut cluster, &new, &[])?;
+    restore(&mut cluster, &new)?;
     cluster.restart(0)?;
-    wait_for_format(&cluster, &format!("kvorum {LEVEL}\n"))?;
+    raise_level(&cluster, &[0], &[])?;
+    cluster.wait_level(LEVEL)?;
     cluster.member_mut(0).terminate()?;
     ensure_refused_by(&mut cluster, 0, &old)?;
     cluster.member_mut(0).set_program(&new);
@@ -185,13 +177,68 @@ fn last_release_restores_a_jumped_snapshot_and_opens_a_restore_until_its_level_r
     let lost_term = cluster.member(0).client()?.status()?.raft_term;
     lost.into_iter().try_for_each(|number| revision_clock::ensure_jumped(number, since))?;
 
-    for (program, flags) in [(&old, &[][..]), (&new, &[HELD])] {
-        restore(&mut cluster, program, flags)?;
+    for program in [&old, &new] {
+        restore(&mut cluster, program)?;
         cluster.member_mut(0).set_program(&old);
         cluster.restart(0)?;
         let now = write_both_apis(cluster.member(0), Some("saved"))?;
-        ensure!(now[0] > lost[0] && now[1] > lost[1], "{flags:?}: {now:?} follows {lost:?}");
+        ensure!(now[0] > lost[0] && now[1] > lost[1], "{now:?} follows {lost:?}");
         ensure!(cluster.member(0).client()?.status()?.raft_term > lost_term, "the term has gone back");
     }
+    cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-full PART=upgrades: builds a release"]
+fn upgraded_member_that_has_recovered_its_cluster_is_rolled_back() -> anyhow::Result<()> {
+    let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
+    let mut cluster = Cluster::start(&ClusterConfig::new(&old, 3))?;
+    cluster.wait_level(PREVIOUS_LEVEL)?;
+    (0..3).try_for_each(|number| replace_program(&mut cluster, number, &new))?;
+    write_both_apis(cluster.member(0), None)?;
+    cluster.kill_members(&[1, 2])?;
+    cluster.member(0).wait_no_leader()?;
+    let output = cluster.member(0).recover(&["--lost=m2,m3", "--yes"])?;
+    ensure!(output.status.success(), "{output:?}");
+    cluster.member_mut(0).wait_ready()?;
+    replace_program(&mut cluster, 0, &old)?;
+    write_both_apis(cluster.member(0), Some("saved"))?;
+    cluster.mark_passed()
+}
+
+/// Its leader does not raise the level, and its backups have provisional ids.
+#[test]
+#[ignore = "make test-full PART=upgrades: builds a release"]
+fn cluster_capped_at_level_2_is_upgraded_and_continues_its_archive() -> anyhow::Result<()> {
+    let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
+    let backups = tempfile::tempdir()?;
+    let archive = backups.path().join("archive");
+    let flag = format!("--archive-dir={}", archive.display());
+    let mut cluster = Cluster::start(&ClusterConfig::new(&old, 3).with_flags(&["--max-level=2", &flag]))?;
+    cluster.wait_level(2)?;
+    let find_snapshot = || {
+        let mut paths = archive.read_dir().ok()?.flatten().map(|entry| entry.path());
+        paths.find(|path| path.extension().is_some_and(|end| end == "db"))
+    };
+    let provisional = until(TIMEOUT, find_snapshot).context("no snapshot is written")?.display().to_string();
+    write_both_apis(cluster.member(0), None)?;
+    let leader = cluster.wait_leader()?;
+    for step in 1..=3 {
+        replace_program(&mut cluster, (leader + step) % 3, &new)?;
+        cluster.wait_level(SERVING_LEVEL_MIN)?;
+    }
+    let [revision, _] = write_both_apis(cluster.member(0), Some("saved"))?;
+    let target = format!("--data-dir={}", backups.path().join("restored").display());
+    let restore = || {
+        kvorumctl(&[
+            "snapshot",
+            "restore",
+            &provisional,
+            &flag,
+            &format!("--to-revision={revision}"),
+            &target,
+        ])
+    };
+    until(TIMEOUT, || restore().ok()).map_or_else(restore, Ok)?;
     cluster.mark_passed()
 }

@@ -16,7 +16,7 @@ use ::tests::v2::{V2Client, V2Response};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 
-use crate::upgrade::{HELD, LAST_RELEASE, build_release};
+use crate::upgrade::{LAST_RELEASE, build_release};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 const ALL: [usize; 3] = [0, 1, 2];
@@ -167,11 +167,8 @@ fn is_v2_open(cluster: &Cluster) -> anyhow::Result<Vec<bool>> {
     addresses(cluster).into_iter().map(is_open).collect()
 }
 
-/// The level is held, so that the last release can come back.
 fn start(program: &ServerBinary, flags: &[&str]) -> anyhow::Result<Cluster> {
-    Cluster::start(
-        &ClusterConfig::new(program, ALL.len()).with_flags(&["--bcrypt-cost=4", HELD]).with_flags(flags),
-    )
+    Cluster::start(&ClusterConfig::new(program, ALL.len()).with_flags(&["--bcrypt-cost=4"]).with_flags(flags))
 }
 
 /// Upgrades the cluster and rolls it back. With both programs, v2 is closed outside of Flannel's prefix, and `check` passes.
@@ -235,7 +232,8 @@ fn new_cluster_with_a_root_password_file_rolls_back_and_keeps_v2_closed() -> any
     let file = tempfile::NamedTempFile::new()?;
     fs::write(&file, "secret\n")?;
     let flag = format!("--initial-root-password-file={}", file.path().display());
-    let cluster = start(&ServerBinary::kvorum()?, &[&flag])?;
+    let cluster =
+        start(&ServerBinary::kvorum()?, &[&flag, &format!("--max-level={}", types::PREVIOUS_LEVEL)])?;
     shell(&cluster, &open_prefix(NETWORK))?;
     ensure_same_access(cluster, write_as_v3_root)
 }

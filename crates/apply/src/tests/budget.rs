@@ -40,7 +40,7 @@ fn machine_with(budget: MemoryBudget) -> StateMachine {
 }
 
 fn spilling_at(bytes: usize) -> MemoryBudget {
-    MemoryBudget { old_level_spill_bytes: bytes, ..MemoryBudget::default() }
+    MemoryBudget { spill_bytes: bytes, ..MemoryBudget::default() }
 }
 
 pub(super) fn next_entry(machine: &StateMachine, commands: impl IntoIterator<Item = Command>) -> Entry {
@@ -177,17 +177,13 @@ fn spilled_removal_of_a_large_directory_is_one_v2_event() {
 }
 
 #[test]
-fn below_its_level_only_an_entry_that_endangers_the_member_is_spilled() {
+fn only_a_large_entry_is_spilled() {
     let spills = |machine: &mut StateMachine, keys| {
         apply_entry(machine, (0..keys).map(|number| Command::Put(put(format!("{number:050000}"), 0))))
             .changes
             .are_spilled()
     };
     let mut machine = machine_with(MemoryBudget::for_member(Some(64 << 20)));
-    assert!(!spills(&mut machine, 40) && spills(&mut machine, 80));
-    let raise =
-        Entry { data: Command::RaiseLevel(SPILL_LEVEL).encode(&Author::Member), ..next_entry(&machine, []) };
-    machine.apply([&raise]).expect("well-formed");
     assert!(!spills(&mut machine, 10) && spills(&mut machine, 40));
 }
 

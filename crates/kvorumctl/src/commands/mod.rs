@@ -12,7 +12,7 @@ pub(crate) mod support;
 use clap::{Command, Subcommand};
 
 use self::auth::{enable, role, user};
-use self::cluster::{deploy, downgrade, member, migrate, move_leader, site};
+use self::cluster::{deploy, downgrade, member, migrate, move_leader, raise_level, site};
 use self::concurrency::{elect, lease, lock};
 use self::kv::{compaction, del, get, history, keys, ls, make_mirror, put, transfer, txn, watch};
 use self::local::{completion, context, man, options, tls, version};
@@ -81,7 +81,10 @@ pub(crate) enum CliCommand {
     Import(transfer::import::ImportArgs),
     /// Copy a v2 tree into v3 keys.
     Migrate(migrate::MigrateArgs),
-    /// Prepare etcd for an older version; Kvorum has --max-level.
+    /// End the time for a rollback, and use the newest format.
+    #[command(after_help = raise_level::HELP)]
+    RaiseLevel,
+    /// Prepare etcd for an older version; Kvorum needs no such step.
     #[command(subcommand)]
     Downgrade(downgrade::DowngradeCommand),
     /// Turn authentication on or off.
@@ -165,6 +168,7 @@ impl CliCommand {
             Self::Hashkv(action) => action.run(session.output).await,
             Self::MakeMirror(action) => Box::pin(action.run(session)).await,
             Self::Migrate(action) => Box::pin(action.run(session)).await,
+            Self::RaiseLevel => raise_level::run(session).await,
             Self::Downgrade(action) => action.run(session).await,
             Self::Auth(action) => action.run(session).await,
             Self::User(action) => action.run(session).await,

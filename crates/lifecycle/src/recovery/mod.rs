@@ -83,8 +83,6 @@ pub struct MemberFacts {
     pub leased_keys: usize,
     /// Whether it adds the former members when they ask.
     pub grows_back: bool,
-    /// The level of its cluster.
-    pub level: Option<u32>,
     /// Whether its disk is almost full.
     pub is_disk_low: bool,
     /// How long ago it last had everything that was committed, if it measures that and knows.

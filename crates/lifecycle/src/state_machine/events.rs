@@ -43,8 +43,6 @@ pub struct Observation {
     pub has_force_flag: bool,
     /// Its `--site`.
     pub site: Option<MemberSite>,
-    /// Whether the level of its cluster can record that.
-    pub has_sites_level: bool,
     /// Whether only members reach its peer port, or whoever does could also delete all keys through its client port. A sole member
     /// that has lost its data knows no URL and no key of its cluster, so only then can that cluster tell it to stop.
     pub trusts_unknown_peers: bool,

@@ -42,7 +42,7 @@ impl VoteMover {
         self.due.filter(|due| now >= *due)?;
         let is_misplaced =
             |one: &MemberRecord| sites.site_of(one.id).is_some() && one.learner != sites.is_standby(one.id);
-        let may_publish = seen.has_sites_level && own.has_leader() && !seen.health.ignores_site;
+        let may_publish = seen.is_ready && own.has_leader() && !seen.health.ignores_site;
         let action = if now >= self.survey_due {
             RunAction::SurveySites
         } else if may_publish && sites.members.get(&own.member) != seen.site.as_ref() {
@@ -95,7 +95,7 @@ fn promotes_itself(Observation { own, site, health, is_ready, election, .. }: &O
     // A measurement of the lag takes two round trips, which between distant members would always be too much.
     let mut health = *health;
     health.lag = health.lag.map(|lag| if lag <= *election / 4 { Duration::ZERO } else { lag });
-    // Before the cluster can record sites, only a voter's replacement can have joined by itself with one.
+    // Before the cluster has recorded its sites, only a voter's replacement can have joined by itself with one.
     let is_left_to_leader = own.sites.active.is_some()
         || own.sites.site_of(own.member).is_some()
         || site.is_some() && !is_rejoined_member_id(own.member);

@@ -52,7 +52,7 @@ const FORWARDED_HEADER: &str = "grpcgateway-accept";
 ///
 /// A first `Lock` or `Campaign` that fails deletes the key that the second one holds, and a late `Unlock` that of the next
 /// `Lock` with the same lease. `Resign` names the revision of its key.
-const IDEMPOTENT_METHODS: [&str; 22] = [
+const IDEMPOTENT_METHODS: [&str; 23] = [
     "Range",
     "LeaseTimeToLive",
     "LeaseLeases",
@@ -75,6 +75,7 @@ const IDEMPOTENT_METHODS: [&str; 22] = [
     "History",
     "KeyVersions",
     "SiteList",
+    "LevelRaise",
 ];
 
 /// The services whose calls stay with one member, so that a serializable read finds what its caller has written.

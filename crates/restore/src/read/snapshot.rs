@@ -129,7 +129,7 @@ impl ReadJob<'_> {
         let filter = Arc::clone(&dependencies);
         let mut machine = StateMachine::open(Arc::clone(&store))
             .map_err(RestoreError::from)?
-            .with_memory_budget(MemoryBudget::for_draft(Some(MACHINE_BYTES)))
+            .with_memory_budget(MemoryBudget::for_member(Some(MACHINE_BYTES)))
             .with_command_filter(Box::new(move |command| filter.filter_command(command)));
         // The archive may have grown meanwhile, and the dependencies of later entries are unknown.
         let replayed = match (backups.replay_entries(plan, head, source, Some(last), &mut machine), surveyed)

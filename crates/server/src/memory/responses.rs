@@ -10,7 +10,7 @@ use crate::memory::MemoryState;
 use crate::memory::read_cost::ReadCost;
 
 /// Smaller requests are not refused while the queues have their full size.
-pub(crate) const GUARDED_BYTES_MIN: usize = 16 << 20;
+const GUARDED_BYTES_MIN: usize = 16 << 20;
 /// What a key of a list needs while the response is built, besides its part of the response.
 const LISTED_KEY_BYTES: usize = 200;
 /// The part of the response that a key has besides its name and value.

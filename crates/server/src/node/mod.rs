@@ -45,6 +45,8 @@ pub(crate) struct Node {
     pub(crate) site_survey: parking_lot::Mutex<SiteSurvey>,
     /// The id that backups have until the cluster has given its history one.
     pub(crate) provisional_history: types::HistoryId,
+    /// Whether this member has found its cluster new, and not all members have been heard since.
+    pub(crate) is_cluster_new: std::sync::atomic::AtomicBool,
 }
 
 impl Deref for Node {
@@ -56,9 +58,9 @@ impl Deref for Node {
 }
 
 impl Node {
-    /// [`types::LEVEL`], or a lower `--max-level`.
+    /// [`types::LEVEL`], or a lower `--max-level`, but at least [`types::SERVING_LEVEL_MIN`].
     pub(crate) fn announced_level(&self) -> u32 {
-        self.config.cluster.max_level.unwrap_or(types::LEVEL).min(types::LEVEL)
+        self.config.cluster.max_level.unwrap_or(types::LEVEL).clamp(types::SERVING_LEVEL_MIN, types::LEVEL)
     }
 
     /// Waits until this member has applied everything that was committed at the time of the call. Returns which

@@ -7,36 +7,21 @@
 //!
 //! INVARIANT: a cluster that was never restored or recovered issues and verifies only etcd's claims.
 
-use std::time::Duration;
-
 use api::ApiError;
 use auth::tokens::{Signer, Tokens};
-use command::Command;
-use raft_node::ProposalKind;
-use types::{Author, HISTORY_LEVEL, HistoryId, Identity, RevisionClock, Secret};
+use types::{HistoryId, Identity, RevisionClock, Secret};
 
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
 
-/// The time limit for the entry that gives the history its id.
-const NAMING_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member's auth revision lags by less than this.
 const AUTH_LAG_MAX: u64 = 1_000_000;
 
 impl Node {
-    /// Gives the history an id, unless it has one. Returns whether the entry was applied in time.
-    pub(crate) async fn name_history(&self) -> bool {
-        let entry = Command::NameHistory(HistoryId(rand::random())).encode(&Author::Member);
-        self.propose_within(NAMING_TIMEOUT, entry, ProposalKind::Normal).await.is_some()
-    }
-
-    /// The history that a new JWT names. A restored cluster that has no id yet gets one now.
-    pub(crate) async fn history_for_token(&self) -> Option<HistoryId> {
-        let replicated = Some(self.state.load_full()).filter(|replicated| replicated.has_replaced_history)?;
-        if replicated.named_history().is_none() && self.announced_level() >= HISTORY_LEVEL {
-            self.name_history().await;
-        }
-        replicated.named_history().map(|history| history.id)
+    /// The history that a new JWT names.
+    pub(crate) fn history_for_token(&self) -> Option<HistoryId> {
+        let replicated = self.state.load();
+        replicated.named_history().filter(|_| replicated.has_replaced_history).map(|history| history.id)
     }
 
     /// Refuses a token that was verified as that of `identity`, and is of another history.

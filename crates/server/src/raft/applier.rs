@@ -341,10 +341,6 @@ impl Applier {
         }
         machine.store().set_extra_memtable_bytes(0);
         fail::fail_point!("after-apply");
-        if applied.changes.are_spilled() && self.context.state.load().level() < types::SPILL_LEVEL {
-            // The files may have a part of the entry, with which an older version could not start.
-            machine.store().start_background_flush()?;
-        }
         let mut tickets = Vec::with_capacity(applied.outcomes.len());
         let mut bytes = 0;
         let mut changes = Vec::new();

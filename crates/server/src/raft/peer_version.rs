@@ -13,7 +13,9 @@ const ANSWER_BYTES_MAX: usize = 4096;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PeerVersion {
     pub(crate) kvorum: Option<String>,
+    /// The level that its version and its `--max-level` allow.
     pub(crate) kvorum_level: Option<u32>,
+    pub(crate) supported_level: Option<u32>,
     pub(crate) applied: Option<Index>,
     pub(crate) unfit_to_vote: Option<bool>,
     pub(crate) health: Option<MemberHealth>,

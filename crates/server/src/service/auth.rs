@@ -191,7 +191,7 @@ impl Member {
             let given = match self.node.authenticator.tokens() {
                 Tokens::Simple(_) => self.issue_simple_token(name, revision).await,
                 Tokens::Signed(signer) => {
-                    let history = self.node.history_for_token().await;
+                    let history = self.node.history_for_token();
                     let token = signer.sign(name, revision, history, self.node.authenticator.now_s());
                     Ok(token.map(AuthReply::Token).map_err(|why| match why {
                         SignError::VerifyOnly => ApiError::VerifyOnly,

@@ -1,12 +1,13 @@
 //! The calls with which an operator inspects and maintains a member: status, alarms, hashes, snapshots and defragmentation.
 
+mod level;
 mod snapshot;
 
 use std::time::Instant;
 
 use admission::QueueKind;
 use api::{
-    AlarmAction, ApiError, Caller, ClusterEvent, Consistency, Downgrade, KvHash, MaintenanceApi,
+    AlarmAction, ApiError, Caller, ClusterEvent, Consistency, Downgrade, KvHash, LevelChange, MaintenanceApi,
     MemberComparison, Reply, Snapshot, SnapshotOptions, Status,
 };
 use async_trait::async_trait;
@@ -18,7 +19,6 @@ use crate::member::Member;
 use crate::service::admission_control::read_blocking;
 use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::write_checks::WriteOrigin;
-use crate::tasks::corrupt_check::HASH_LEVEL;
 use crate::tasks::member_comparison::wait_for_comparison;
 
 #[async_trait]
@@ -113,15 +113,17 @@ impl MaintenanceApi for Member {
     async fn compare_members(&self, caller: &Caller) -> Result<Reply<MemberComparison>, ApiError> {
         self.begin_root_call(caller).await?;
         self.read_index().await?;
-        if self.node.state.load().level() < HASH_LEVEL {
-            let reason = format!("kvorum: members compare their data only from level {HASH_LEVEL} on");
-            return Err(ApiError::Internal(reason));
-        }
         let before = self.node.shared.applied_index();
         self.propose_with_record(Command::CheckHash.encode(&Author::Member), ProposalKind::Normal, None)
             .await?;
         let comparison = wait_for_comparison(&self.node, before).await?;
         Ok(self.build_reply(self.revision(), comparison))
+    }
+
+    async fn raise_level(&self, caller: &Caller) -> Result<Result<Reply<LevelChange>, String>, ApiError> {
+        self.require_root_of_either_api(caller).await?;
+        let change = self.raise_level_fully().await?;
+        Ok(change.map(|change| self.build_reply(self.revision(), change)))
     }
 
     async fn snapshot(&self, caller: &Caller, options: SnapshotOptions) -> Result<Snapshot, ApiError> {

@@ -130,7 +130,7 @@ const POLLED_GAUGES: &[PolledGauge] = &[
         "The name of etcd 3.4 for etcd_mvcc_db_total_size_in_bytes.",
         |member| member.node.state.load().store.db_size_bytes() as f64,
     ),
-    ("kvorum_cluster_level", "The level that all members support, as recorded in the log.", |member| {
+    ("kvorum_cluster_level", "The cluster's level, as recorded in the log.", |member| {
         member.node.state.load().level().into()
     }),
     ("kvorum_split_brain", "1 while two histories of this cluster both serve.", |member| {

@@ -438,6 +438,7 @@ impl Member {
             guest_rights: GuestRightsCache::default(),
             site_survey: parking_lot::Mutex::default(),
             provisional_history: base.provisional_history,
+            is_cluster_new: false.into(),
         })
     }
 

@@ -103,9 +103,14 @@ impl ReplicatedState {
         })
     }
 
-    /// Whether a restore without the clock has set the level, and left it to the leader to give the history its id.
-    pub(crate) fn lacks_history_id(&self) -> bool {
-        self.has_replaced_history && self.level() >= types::HISTORY_LEVEL && self.named_history().is_none()
+    /// Whether the history has an id, and the level is at least [`types::SERVING_LEVEL_MIN`].
+    pub(crate) fn has_serving_level(&self) -> bool {
+        self.named_history().is_some() && self.level() >= types::SERVING_LEVEL_MIN
+    }
+
+    /// Whether the cluster has published the client URLs of `member`. Those that came with etcd's data do not count.
+    pub(crate) fn is_published(&self, member: &types::MemberRecord) -> bool {
+        !member.client_urls.is_empty() && !EtcdConversionRecord::is_member_unpublished(&self.store, member.id)
     }
 
     /// `None` if the database cannot be read.

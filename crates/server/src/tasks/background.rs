@@ -60,6 +60,6 @@ async fn run_job(job: &BackgroundJob, me: MemberId, node: &Node, applier: &Appli
         BackgroundJob::CompareAll => corrupt_check::compare_fingerprints(node, me, None).await,
         BackgroundJob::CompareSelf => corrupt_check::compare_fingerprints(node, me, Some(me)).await,
         BackgroundJob::CompareContent(index) => corrupt_check::compare_content_hashes(node, me, *index).await,
-        BackgroundJob::NegotiateLevel => upgrade::negotiate_level(node, me).await,
+        BackgroundJob::NegotiateLevel => upgrade::negotiate_level(node).await,
     }
 }

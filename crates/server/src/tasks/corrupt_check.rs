@@ -19,8 +19,6 @@ use types::{Alarm, AlarmKind, Index, MemberId, Revision};
 use crate::node::Node;
 use crate::state::ticket::WriteTicket;
 
-/// From this level on, members hash their content.
-pub(crate) const HASH_LEVEL: u32 = 2;
 /// How often a peer is asked if it has not applied the index yet.
 const TRIES_MAX: usize = 10;
 /// The pause before it is asked again.
@@ -85,7 +83,7 @@ pub(crate) async fn initial_check(node: &Node, me: MemberId) {
     let (before, hashes) = (node.shared.applied_index(), &node.content_hashes);
     let mut proposed: Option<Instant> = None;
     // On an almost full disk, no hash is finished.
-    while node.state.load().level() >= HASH_LEVEL && !node.disk.is_low() {
+    while !node.disk.is_low() {
         if let Some(index) = hashes.newest_hash_index().filter(|index| *index > before) {
             compare_content_hashes(node, me, index).await;
             break;

@@ -137,7 +137,6 @@ impl PeerMonitor<'_> {
         seen.health = node.health();
         seen.site.clone_from(&node.config.cluster.site);
         let replicated = node.state.load();
-        seen.has_sites_level = replicated.level() >= types::SITES_LEVEL;
         let protects_keys_from_peer_port = replicated.auth.is_enabled()
             || replicated.v2_auth.is_enabled()
             || node.config.auth.is_peer_port_more_open;

@@ -75,7 +75,6 @@ pub(super) async fn survey(
         leased_keys: replicated.leases.ids().into_iter().map(|id| replicated.leases.key_count(id)).sum(),
         grows_back: config.cluster.rejoins(),
         is_disk_low: node.disk.is_low(),
-        level: Some(replicated.level()),
         lag: node.peers.lag(),
     };
     survey.facts = Some(facts);

@@ -18,7 +18,7 @@ thread_local! {
 
 pub(crate) fn memory_budget(node: usize) -> MemoryBudget {
     let mut budget = MemoryBudget::default();
-    budget.old_level_spill_bytes = SPILL_BYTES[node % SPILL_BYTES.len()];
+    budget.spill_bytes = SPILL_BYTES[node % SPILL_BYTES.len()];
     budget.on_spill = Arc::new(|store| match SPILLS_UNTIL_FLUSH.take() {
         Some(0) => FLUSHED.set(Some(read_rows(store).expect("a database in memory is readable"))),
         left => SPILLS_UNTIL_FLUSH.set(left.map(|left| left - 1)),

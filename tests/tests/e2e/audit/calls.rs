@@ -218,7 +218,6 @@ fn writes_whose_callers_have_left_are_recorded_with_their_outcome() -> anyhow::R
     let leader = cluster.wait_leader()?;
     let (member, others) = (Audited::of_member(&cluster, leader), cluster.other_members(leader));
     let client = cluster.member(leader).client()?;
-    crate::support::wait_v2_author_level(cluster.member(leader))?;
     let revision = client.put("gone", "top-secret")?;
     others.iter().try_for_each(|other| cluster.member(*other).pause())?;
     let v3 = start_v3_call(member.address, "kv/deleterange", &json!({"key": base64("gone")}))?;

@@ -30,6 +30,7 @@ const RECORDED: &str = r#"
     Maintenance/Hash           maintenance/hash    {}
     Maintenance/HashKV         maintenance/hashkv  {}
     Keyspace/CompareMembers    keyspace/compare    {}
+    Levels/LevelRaise          level/raise         {}
     Maintenance/Snapshot       maintenance/snapshot {}
     Maintenance/MoveLeader     maintenance/transfer-leadership {"targetID":$SELF}
     Maintenance/Downgrade      maintenance/downgrade {"action":"CANCEL"}

@@ -99,10 +99,6 @@ fn log_out(user: &UserClient) -> anyhow::Result<String> {
 #[test]
 fn logout_ends_only_its_token_also_at_a_member_that_was_away() -> anyhow::Result<()> {
     let mut cluster = start_cluster_with_links()?;
-    until(TIMEOUT, || {
-        log_out(&log_in(&cluster, "root").ok()?).ok().filter(|answer| answer.contains("ended"))
-    })
-    .context("the level does not rise")?;
     let (ended, kept) = (log_in(&cluster, "root")?, log_in(&cluster, "root")?);
     ensure!(read_code(&cluster, 2, &ended)? == 0);
     cluster.links().partition(&[2], &[0, 1], LinkState::Cut);

@@ -1,6 +1,6 @@
 //! Backups of several histories in one directory: none deletes, replaces or continues the files of another.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -68,7 +68,6 @@ fn history_id_of_file(path: &Path) -> Option<&str> {
     path.file_stem()?.to_str()?.rsplit('-').next()
 }
 
-/// Of three members, two never raise the level, so their ids stay provisional.
 #[test]
 fn wiped_members_keep_the_old_backups() -> anyhow::Result<()> {
     for (size, running) in [(1, &[0][..]), (3, &[0, 1])] {
@@ -182,42 +181,6 @@ fn force_new_cluster_on_a_copy_keeps_the_original_backups() -> anyhow::Result<()
 }
 
 #[test]
-fn archive_continues_from_provisional_to_shared_history_id() -> anyhow::Result<()> {
-    let archive = tempfile::tempdir()?;
-    let flag = archive_flag(&archive);
-    let mut cluster = prepare_cluster(&archive, 3, "1h")?;
-    let snapshots = |count| {
-        until(TIMEOUT, || files_with_extension(archive.path(), ".db").ok().filter(|all| all.len() >= count))
-    };
-    cluster.bootstrap_without(2)?;
-    let provisional = snapshots(2).context("no snapshots below level 3")?;
-    cluster.member(0).client()?.put("/provisional", "1")?;
-    wait_archived(cluster.member(0))?;
-    assert_eq!(restore_and_list_keys(&[&flag])?, ["/provisional"]);
-
-    cluster.restart(2)?;
-    let is_shared = || {
-        let all = files_with_extension(archive.path(), ".db").ok()?;
-        let ids: Vec<_> = all.iter().map(|path| history_id_of_file(path)).collect();
-        (ids.len() - ids.iter().collect::<BTreeSet<_>>().len() >= 2).then_some(())
-    };
-    until(TIMEOUT, is_shared).context("the members do not share an id")?;
-    cluster.member(0).client()?.put("/shared", "1")?;
-    cluster.wait_equal_hashes(&[0, 1, 2])?;
-    // The last entry is only in the files of the others.
-    stop_members(&mut cluster, &[0])?;
-    cluster.wait_leader_among(&[1, 2])?;
-    cluster.member(1).client()?.put("/without-the-first", "1")?;
-    stop_members(&mut cluster, &[1, 2])?;
-    let all = ["/provisional", "/shared", "/without-the-first"];
-    assert_eq!(restore_and_list_keys(&[&flag])?, all);
-    for snapshot in provisional {
-        assert_eq!(restore_and_list_keys(&[&snapshot.to_string_lossy(), &flag])?, all);
-    }
-    cluster.mark_passed()
-}
-
-#[test]
 fn retention_deletes_the_backups_of_replaced_members_but_not_those_from_before_a_restore()
 -> anyhow::Result<()> {
     const ALL: [usize; 3] = [0, 1, 2];
@@ -240,15 +203,10 @@ fn retention_deletes_the_backups_of_replaced_members_but_not_those_from_before_a
             .flags
             .extend(["--auto-replace", "--peer-network-trusted"].map(String::from));
     }
-    // The first member keeps its snapshot from before the history has an id.
-    cluster.member_mut(0).setup.flags.extend(["--max-level=2", "--snapshot-every=1h"].map(String::from));
     cluster.start_all()?;
     let first = member_id(&cluster, &[1], &cluster.member(0).setup.name)?;
     wait_snapshots(first, 1)?;
     cluster.member(0).client()?.put("/early", "1")?;
-    stop_members(&mut cluster, &[0])?;
-    cluster.member_mut(0).setup.flags.retain(|flag| flag != "--max-level=2");
-    cluster.restart(0)?;
     wait_snapshots(first, 2)?;
     cluster.kill_members(&[0])?;
     cluster.member(0).wipe()?;

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use ::tests::cluster::{LagInjector, Member};
 use ::tests::etcdctl::{kvorumctl, kvorumctl_command};
-use ::tests::metrics::{metric_sum, wait_metric};
+use ::tests::metrics::metric_sum;
 use ::tests::operator_actions::{KEEP_HISTORY, restore_flags, restore_snapshot, save_snapshot};
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, revision_clock, until};
@@ -190,8 +190,7 @@ fn restore_without_the_clock_jumps_exactly_under_every_name_and_reaches_the_leve
         let now = expect_new_history(member, &[saved, lost])?;
         assert_eq!((now.revision, now.v2_index), (saved.revision + 1000, saved.v2_index + 1001));
         assert_eq!(now.term / MILLION, 1);
-        let is_raised = || level(member).ok().filter(|level| *level == u64::from(types::LEVEL));
-        until(TIMEOUT, is_raised).context("the level stays low")?;
+        assert_eq!(level(member)?, u64::from(types::PREVIOUS_LEVEL));
     }
     cluster.mark_passed()
 }
@@ -217,8 +216,8 @@ fn members_restored_without_the_clock_at_different_times_agree() -> anyhow::Resu
     let saved = write_v2(cluster.member(0), "first")?;
     let file = save_snapshot(&cluster, 0)?;
     lose_volumes(&mut cluster, &ALL)?;
-    // Neither the level of the restore nor the history's id waits for the third member. The next level does.
-    for (numbers, wanted) in [(&[0, 1][..], types::REVISION_CLOCK_LEVEL), (&[2], types::LEVEL)] {
+    // Neither the level of the restore nor the history's id waits for the third member.
+    for numbers in [&[0, 1][..], &[2]] {
         for number in numbers {
             let mut command = restore_command(cluster.member(*number), "kvorum", &file)?;
             expect(command.args([NO_CLOCK, "--bump-revision=1000"]), 0, "by exactly 1000")?;
@@ -226,8 +225,7 @@ fn members_restored_without_the_clock_at_different_times_agree() -> anyhow::Resu
         cluster.start_members(numbers)?;
         let now = write_v2(cluster.member(numbers[0]), "restored")?;
         assert_eq!((now.revision, now.term / MILLION), (saved.revision + 1000, 1));
-        let wanted = f64::from(wanted);
-        wait_metric(cluster.member(numbers[0]).address(), "kvorum_cluster_level", "", wanted..=wanted)?;
+        assert_eq!(level(cluster.member(numbers[0]))?, u64::from(types::PREVIOUS_LEVEL));
         cluster.member(numbers[0]).wait_history_id()?;
     }
     cluster.wait_equal_hashes(&ALL)?;

@@ -74,9 +74,6 @@ fn unforwarded_write_is_dropped_when_its_client_disconnects() -> anyhow::Result<
     let leader = cluster.wait_leader()?;
     let away = cluster.other_members(leader)[0];
     let (address, client) = (cluster.member(away).address(), cluster.member(away).client()?);
-    if !::tests::cluster::is_etcd(&program_under_test()?) {
-        crate::support::wait_v2_author_level(cluster.member(away))?;
-    }
     cluster.links().partition(&[away], &cluster.other_members(away), LinkState::Cut);
     until(TIMEOUT, || (client.status().ok()?.leader == 0).then_some(())).context("it still has a leader")?;
     let v3 = json::start_v3_call(address, "kv/put", &json!({"key": base64("abandoned")}))?;

@@ -120,19 +120,15 @@ fn stalled_listings_of_the_same_values_make_room_for_new_keys_needs_root() -> an
 
 #[test]
 #[ignore = "make test-full PART=memory: needs root and cgroups"]
-fn large_deletion_is_refused_only_until_the_level_is_raised_needs_root() -> anyhow::Result<()> {
+fn large_deletion_is_applied_also_before_all_members_have_started_needs_root() -> anyhow::Result<()> {
     let mut cluster = prepare_cluster(3)?;
-    // The level waits for the third member.
     cluster.bootstrap_without(2)?;
     let address = cluster.member(0).address();
     put_keys(address, &format!("k/{:0123}", 0), 200_000, 0, 0)?;
     let in_txn = json!({"success": [{"request_txn": {"success": [{"request_delete_range": prefix("k")}]}}]});
-    expect_error(call(address, "kv/deleterange", &prefix("k")), "too many keys to delete")?;
-    expect_error(call(address, "kv/txn", &in_txn), "too many keys to delete")?;
     expect_error(call(address, "kv/range", &prefix("k")), "no memory for its large response")?;
-    cluster.restart(2)?;
-    wait_for_level(address)?;
     call(address, "kv/txn", &in_txn)?;
+    cluster.restart(2)?;
     until(TIMEOUT, || count_keys(cluster.member(2).address(), "k").ok().filter(|count| *count == 0))
         .context("keys are left")?;
     finish(cluster)

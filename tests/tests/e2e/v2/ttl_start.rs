@@ -9,7 +9,7 @@ use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 
-use crate::support::{make_leader, wait_v2_author_level};
+use crate::support::make_leader;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const KEYSPACES: [&[&str]; 2] = [&[], &["--v2-bridge-prefix=/v2/"]];
@@ -28,7 +28,6 @@ fn refresh_that_arrives_late_does_not_shorten_the_ttl() -> anyhow::Result<()> {
         let mut cluster = Cluster::start(&config(flags)?)?;
         let leader = cluster.wait_leader()?;
         let far = cluster.other_members(leader)[0];
-        wait_v2_author_level(cluster.member(far))?;
         let mut near = client(&cluster, leader);
         let refresh = |client: &mut V2Client| {
             client.request("PUT", "/lock?prevValue=a", &[("ttl", "600"), ("refresh", "true")])

@@ -129,14 +129,19 @@ fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
     let failure = operator.shell("docker/rolling-restart").err().context("a wrong option is accepted")?;
     ensure!(failure.to_string().contains("infra0 does not serve"), "{failure}");
     operator.run("Change an option", &[1])?;
-    for (block, level) in [(1, types::LEVEL), (2, crate::upgrade::LAST_LEVEL), (1, types::LEVEL)] {
+    for (block, level) in [(1, types::LEVEL), (2, types::PREVIOUS_LEVEL), (1, types::LEVEL)] {
         operator.run(UPGRADE, &[block])?;
         let levels =
             operator.shell("curl -s 127.0.0.1:{2379,22379,32379}/metrics | grep ^kvorum_supported_level")?;
         ensure!(levels.matches(&format!(" {level}")).count() == MEMBERS.len(), "{levels}");
         operator.expect_value("first")?;
     }
-    operator.shell("sed -i '/ETCD_MAX_LEVEL/d; /ETCD_LENIENT/d' .env; docker/rolling-restart").map(drop)
+    let failure = operator.shell("KVORUM_IMAGE=localhost/missing docker/rolling-restart").err();
+    ensure!(failure.context("a missing image is accepted")?.to_string().contains("no member is restarted"));
+    operator.run(UPGRADE, &[3])?;
+    operator
+        .shell(&format!("curl -s 127.0.0.1:2379/metrics | grep -x 'kvorum_cluster_level {}'", types::LEVEL))
+        .map(drop)
 }
 
 fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {

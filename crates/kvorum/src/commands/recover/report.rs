@@ -82,14 +82,6 @@ pub(super) fn consequences(
          they are stopped or unreachable for clients, and that the longest TTL of a lock has passed since then.\n",
         options.revision_bump.map_or_default(|bump| format!(" by {least} {bump}"))
     );
-    if survey.facts.and_then(|facts| facts.level) != Some(types::LEVEL) {
-        let _ = writeln!(
-            text,
-            "\nThe recovered cluster has level {}, also with --max-level, so older versions cannot open its data. To keep a rollback\n\
-             possible, first roll this member back to the older version, and then recover with that.",
-            types::LEVEL
-        );
-    }
     text
 }
 

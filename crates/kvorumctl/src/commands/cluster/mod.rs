@@ -5,4 +5,5 @@ pub(crate) mod downgrade;
 pub(crate) mod member;
 pub(crate) mod migrate;
 pub(crate) mod move_leader;
+pub(crate) mod raise_level;
 pub(crate) mod site;

@@ -18,7 +18,7 @@ pub(crate) struct BumpArgs {
     /// Let clients renew the backup's leases. If later writes are lost, a lock can then have two holders.
     #[arg(long)]
     keep_leases: bool,
-    /// The level that the members hold. Below 8, the revision jumps by a billion, without the clock. Default: ETCD_MAX_LEVEL.
+    /// The members' --max-level. Below 8, the revision jumps by a billion, without the clock. Default: ETCD_MAX_LEVEL.
     #[arg(long, value_name = "LEVEL")]
     max_level: Option<u32>,
 }

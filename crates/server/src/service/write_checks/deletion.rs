@@ -8,11 +8,10 @@ use command::Command;
 use mvcc::Mvcc;
 use space::limits;
 use types::v2::Write;
-use types::{KeyRange, RangeQuery, SPILL_LEVEL, TxnOp};
+use types::{KeyRange, RangeQuery, TxnOp};
 
 use super::estimate_txn;
 use crate::memory::MemoryState;
-use crate::memory::responses::GUARDED_BYTES_MIN;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 
 /// What each of the two rows takes besides its key.
@@ -35,20 +34,6 @@ pub(super) fn check_deletion_fits(
     let rows = command_rows_bytes(&state, command);
     if rows < GUARDED_ROWS_BYTES_MIN {
         return Ok(());
-    }
-    // A member of an older version cannot spill: it also holds the changes and their batch. The end of a lease comes anyway.
-    let held = rows as usize / 2 * 5;
-    if held > GUARDED_BYTES_MIN
-        && state.level() < SPILL_LEVEL
-        && !matches!(command, Command::RevokeLeases(_))
-        && let Some(free) = memory.free_for_request().filter(|free| held > *free)
-    {
-        return Err(ApiError::deletion_too_large(format!(
-            "that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
-             delete smaller ranges, or raise the memory limit; once all members have run 0.5 or later at the same time and without --max-level, free disk space is enough",
-            held.div_ceil(1 << 20),
-            free >> 20
-        )));
     }
     let room = room_for_rows(memory, &state.store).max(GUARDED_ROWS_BYTES_MIN);
     if rows > room {

@@ -38,14 +38,14 @@ impl Membership {
         &mut self,
         now: Duration,
         record: OwnRecord,
-        has_leader: bool,
+        may_publish: bool,
         status: ProposalStatus,
     ) -> (Option<MembershipAction>, Duration) {
         self.proposal.finish(now, status);
         let action = match record {
             OwnRecord::Published => return (None, Duration::MAX),
             // A joining member only knows itself from its flags until it has heard from the cluster.
-            OwnRecord::Outdated if has_leader && self.proposal.is_idle() => {
+            OwnRecord::Outdated if may_publish && self.proposal.is_idle() => {
                 self.proposal.start(now, ());
                 Some(MembershipAction::Publish)
             }

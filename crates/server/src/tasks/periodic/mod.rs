@@ -10,6 +10,7 @@ mod membership;
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,7 @@ use crate::state::events::Observation;
 use crate::state::status::StopCause;
 use crate::state::stop_signal::StopSignal;
 use crate::state::ticket::OutcomeReceiver;
-use crate::tasks::corrupt_check::HASH_LEVEL;
+use crate::tasks::upgrade::{automatic_level, leave_first_rise_to_leader};
 
 /// The interval between two rounds, unless a v2 node expires earlier. etcd checks v2 nodes twice a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -88,6 +89,7 @@ pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
         tasks.follow_leader();
         if record == OwnRecord::Published {
             tasks.check_bootstrap_names();
+            leave_first_rise_to_leader(node);
             deadline = deadline.min(tasks.start_checks(now));
         }
         debug_assert!(deadline > now, "no job is due again at once");
@@ -128,7 +130,9 @@ impl PeriodicTasks<'_> {
 
     fn publish_or_stop(&mut self, now: Duration, record: OwnRecord) -> Duration {
         let (node, (job, outcome)) = (self.node, &mut self.membership);
-        let (action, deadline) = job.step(now, record, node.shared.leader() != MemberId(0), outcome.poll().0);
+        // The first member that is published ends the time in which the cluster counts as new: see `upgrade`.
+        let may_publish = node.shared.leader() != MemberId(0) && node.state.load().has_serving_level();
+        let (action, deadline) = job.step(now, record, may_publish, outcome.poll().0);
         match action {
             Some(MembershipAction::Publish) => {
                 let command = Command::SetMember(self.config.this_member.clone());
@@ -168,15 +172,13 @@ impl PeriodicTasks<'_> {
 
     fn start_checks(&mut self, now: Duration) -> Duration {
         let (node, config, replicated) = (self.node, self.config, self.node.state.load());
-        let level = replicated.level();
         let seen = CheckObservation {
             has_leader: node.shared.leader() != MemberId(0),
             is_leader: node.shared.is_confirmed_leader(),
             is_busy: !config.background_jobs.is_empty(),
-            may_raise_level: replicated.lacks_history_id()
-                || level < node.announced_level()
-                    && node.transport.peers().iter().all(|peer| peer.connected_since.is_some()),
-            is_hash_due: level >= HASH_LEVEL
+            may_raise_level: replicated.level() < automatic_level(node)
+                && node.transport.peers().iter().all(|peer| peer.connected_since.is_some()),
+            is_hash_due: node.shared.is_ready.load(Ordering::Acquire)
                 && node.content_hashes.is_check_due(config.hash_every, replicated.mvcc.compacted_revision())
                 && replicated.members.list().len() > 1,
         };

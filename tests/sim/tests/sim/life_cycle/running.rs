@@ -11,8 +11,7 @@ use membership::SiteStep;
 use raft_node::{MemberChange, ProposalKind};
 use rand::RngExt as _;
 use types::{
-    Author, HISTORY_LEVEL, HistoryId, LEVEL, MemberHealth, MemberRecord, MembershipError, SITES_LEVEL,
-    SiteSurvey,
+    Author, HISTORY_LEVEL, HistoryId, LEVEL, MemberHealth, MemberRecord, MembershipError, SiteSurvey,
 };
 
 use super::PlantedFault;
@@ -117,7 +116,6 @@ impl World {
         seen.is_leader = member.is_leader();
         seen.health = self.health(host).unwrap_or_default();
         seen.site = machine.flags.member_site();
-        seen.has_sites_level = member.level >= SITES_LEVEL;
         seen.trusts_unknown_peers = true;
         seen
     }

@@ -111,6 +111,7 @@ const CALLS: &[(Need, &str)] = &[
            Maintenance/MoveLeader     maintenance/transfer-leadership {"targetID":7}
            Maintenance/Snapshot       maintenance/snapshot            {}
            Admission/Usage            admission/usage                 {}
+           Levels/LevelRaise          level/raise                     {}
            Sites/SitePromote          site/promote                    {"site":"west"}
            Auth/AuthEnable            auth/enable                     {}
            Auth/AuthDisable           auth/disable                    {}

@@ -3,7 +3,6 @@
 
 mod admin;
 mod folders;
-mod held_level;
 mod members;
 mod steps;
 

@@ -42,7 +42,7 @@ fn step_keeps_its_two_outputs_apart() -> anyhow::Result<()> {
 }
 
 /// The functions for systemd, with their files in the workstation's directory. The installed program is not the package's.
-const SYSTEMD: &str = r"package=new variables=(ETCD_MAX_LEVEL=)
+const SYSTEMD: &str = r"package=new variables=(ETCD_INITIAL_CLUSTER=)
     source lib/platform.sh
     SETTINGS=$TMPDIR/settings DROP_IN=$TMPDIR/drop-in PREVIOUS=$TMPDIR/previous PACKAGES=$TMPDIR/packages
     program=$PACKAGES/new/usr/bin/kvorum installed=$KVORUMCTL

@@ -6,7 +6,6 @@ mod apply;
 mod clients;
 mod interruption;
 mod life_cycle;
-mod lockout;
 mod membership;
 mod network;
 mod one_machine;

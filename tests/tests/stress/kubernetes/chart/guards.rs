@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::{CORE, Release, STATEFUL_SET, items, text, with_release};
+use super::{CORE, Release, items, text, with_release};
 use crate::kubernetes::ensure_refused;
 
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
@@ -116,35 +116,15 @@ fn upgrade_overrides_what_a_failed_one_has_set() -> anyhow::Result<()> {
 
 #[test]
 #[ignore = "make test-full PART=kubernetes: needs Helm"]
-fn upgrade_that_closes_v2_needs_its_prefixes_or_a_confirmation() -> anyhow::Result<()> {
-    const USERS: &str = "auth.rootSecret=root,extraArgs={--enable-v2=true}";
-    const PREFIX: &str = "auth.v2AnonymousPrefixes={/coreos.com/network}";
+fn open_prefixes_must_name_the_bridged_keys() -> anyhow::Result<()> {
     with_release(|release| {
-        let words = "upgrade --install prod chart --values=values.json";
-        let dry_run = |values: &str| release.helm(&format!("{words} --dry-run=server --set={values}"));
-        release.upgrade("image.tag=0.9.0")?;
-        release.set_status(STATEFUL_SET, json!({"replicas": 3, "readyReplicas": 3}))?;
-        ensure_refused(dry_run(USERS), "clients can be locked out")?;
-        dry_run("auth.rootSecret=root")?;
-        dry_run(&format!("{USERS},image.tag=0.9.0"))?;
-        ensure!(!dry_run(&format!("{USERS},auth.acceptLockout=true"))?.contains("v2-anonymous"));
+        let words = "upgrade --install prod chart --values=values.json --dry-run=server";
         let bridge = "auth.rootSecret=root,extraArgs={--enable-v2=true,--v2-bridge-prefix=/v2/}";
-        ensure_refused(dry_run(&format!("{bridge},{PREFIX}")), "it must name the bridged keys")?;
-        dry_run(&format!("{bridge},auth.v2AnonymousPrefixes={{/v2/coreos.com/network}}"))?;
-
-        // No job ever ends here, so the upgrade must fail before it has changed the members.
-        let before = release.member_spec()?;
-        let upgrade = release.helm(&format!("{words} --timeout=3s --set={USERS},{PREFIX}"));
-        ensure_refused(upgrade, "pre-upgrade hooks failed")?;
-        let job = release.object(&format!("{JOBS}/kv-v2-open"))?;
-        let arguments = &job["spec"]["template"]["spec"]["containers"][0]["args"];
-        ensure!(items(arguments).any(|word| word == "/coreos.com/network"), "{job}");
-        ensure!(release.member_spec()? == before);
-
-        release.upgrade("image.tag=0.10.0")?;
-        dry_run(USERS)?;
-        let later = dry_run(&format!("{USERS},{PREFIX}"))?;
-        ensure!(later.contains("v2-anonymous") && !later.contains("kv-v2-open"), "{later}");
+        let dry_run = |prefix: &str| {
+            release.helm(&format!("{words} --set={bridge},auth.v2AnonymousPrefixes={{{prefix}}}"))
+        };
+        ensure_refused(dry_run("/coreos.com/network"), "it must name the bridged keys")?;
+        ensure!(dry_run("/v2/coreos.com/network")?.contains("v2-anonymous"));
         Ok(())
     })
 }

@@ -165,7 +165,6 @@ fn new_cluster_with_root_secret_requires_authentication_from_its_start() -> anyh
         for (values, is_required) in [
             (USERS, true),
             (USERS, true),
-            ("auth.rootSecret=admin,image.tag=0.9.0", false),
             ("replicas=3", false),
             // The cluster may be open, and its rollout must not wait for the job, even if it is repeated after a failure.
             (USERS, false),

@@ -9,3 +9,4 @@ mod node;
 mod operation;
 mod release;
 mod restore;
+mod upgrade;

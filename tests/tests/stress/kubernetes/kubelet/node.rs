@@ -31,11 +31,15 @@ impl Node {
             None => Self::start(parent.join("node"))?,
         };
         eprintln!("the logs are in {}", node.dir.join("log").display());
-        let image = format!("{IMAGE}:{}", env!("CARGO_PKG_VERSION"));
-        stdout_of(node.script("image").arg(image).args([ServerBinary::kvorum()?.path, kvorumctl_path()?]))?;
+        node.import_image(env!("CARGO_PKG_VERSION"), [ServerBinary::kvorum()?.path, kvorumctl_path()?])?;
         test(&node)?;
         node.stop()?;
         Ok(fs::remove_dir_all(parent)?)
+    }
+
+    /// Makes an image with this tag out of a server and its kvorumctl.
+    pub(super) fn import_image(&self, tag: &str, programs: [PathBuf; 2]) -> anyhow::Result<()> {
+        stdout_of(self.script("image").arg(format!("{IMAGE}:{tag}")).args(programs)).map(drop)
     }
 
     fn start(dir: PathBuf) -> anyhow::Result<Self> {

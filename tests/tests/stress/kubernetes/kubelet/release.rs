@@ -14,6 +14,8 @@ use super::node::{IMAGE, Node};
 
 /// The password of root after the install.
 pub(super) const PASSWORD: &str = "root's: word";
+/// The folder of the chart.
+pub(super) const CHART: &str = "docker/helm/kvorum";
 /// The command with which the guide changes values.
 pub(super) const UPGRADE: &str = "helm upgrade kvorum docker/helm/kvorum --reuse-values";
 
@@ -102,12 +104,20 @@ impl<'a> Release<'a> {
 
     /// Installs the chart as the guide says, with these further values and flags.
     pub(super) fn install(&self, values: &Value, flags: &str) -> anyhow::Result<()> {
+        self.install_chart(CHART, values, flags)
+    }
+
+    /// The same for the chart in another folder.
+    pub(super) fn install_chart(&self, chart: &str, values: &Value, flags: &str) -> anyhow::Result<()> {
         // Five members must fit on a node with two cores.
         let small = json!({"resources": {"requests": {"cpu": "50m"}}, "extraArgs": ["--bcrypt-cost=4"]});
         fs::write(self.dir.join("small.json"), small.to_string())?;
         fs::write(self.dir.join("values.json"), values.to_string())?;
         let [install] = guide::blocks("Install")?;
-        let install = install.replace("PASSWORD", &format!("\"{PASSWORD}\"")).replace("IMAGE", IMAGE);
+        let install = install
+            .replace("PASSWORD", &format!("\"{PASSWORD}\""))
+            .replace("IMAGE", IMAGE)
+            .replace(CHART, chart);
         self.run(&guide::with_flags(
             &install,
             &format!("--values $DIR/small.json,$DIR/values.json {flags}"),

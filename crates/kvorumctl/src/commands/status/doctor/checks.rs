@@ -317,17 +317,6 @@ impl Findings<'_> {
 
     /// Kvorum's own version and level. etcd reports neither.
     fn check_cluster_level(&mut self) {
-        /// What each level adds, from the second on.
-        const LEVEL_FEATURES: [&str; types::LEVEL as usize - 1] = [
-            "the checks for diverged data",
-            "the id of its history",
-            "the protection of fences from old versions",
-            "the protection of recoveries from old versions",
-            "sites",
-            "bounded memory for large deletions",
-            "the revision that a restore takes from the clock",
-            "required proofs between members and v2 writes in one round trip",
-        ];
         for member in &self.facts.probed {
             let Some(metrics) = &member.metrics else { continue };
             let (Some(cluster), Some(supported)) =
@@ -338,29 +327,18 @@ impl Findings<'_> {
             let version = differences::kvorum_version(member).unwrap_or_default();
             let mut text =
                 format!("Kvorum {version} supports level {supported}; the cluster is at level {cluster}");
-            let lacked = (2..)
-                .zip(LEVEL_FEATURES)
-                .filter(|(level, _)| (cluster + 1.0..=supported).contains(&f64::from(*level)));
-            let lacked = lacked.map(|(_, feature)| feature).collect::<Vec<_>>().join(", ");
-            if !lacked.is_empty() {
-                text = format!("{text}, which lacks {lacked}");
-            }
             let announced = metrics.sum("kvorum_announced_level").unwrap_or(supported);
-            let is_held = announced < supported && announced <= cluster;
             if announced < cluster {
                 text += ". --max-level cannot lower it, so a rollback needs a snapshot";
-            } else if is_held {
+            } else if announced < supported && announced <= cluster {
                 text += ". --max-level holds it";
-            } else if cluster < announced {
-                text += ". It rises when all members run and allow that";
-            }
-            let (level, hint) = if is_held {
-                (Severity::Note, "remove --max-level from all members when you no longer need a rollback")
             } else if cluster < supported {
+                text += ". When you no longer need a rollback, run `kvorumctl raise-level`";
+            }
+            let (level, hint) = if cluster < supported {
                 (
                     Severity::Note,
-                    "the level rises when all members run and support it, so start or remove absent learners too; until then, you can \
-                     roll back any member",
+                    "`kvorumctl raise-level` raises the level, or names the members that hold it back",
                 )
             } else {
                 (Severity::Fine, "")
