@@ -90,20 +90,6 @@ impl<'a> Cluster<'a> {
         Ok(header.unwrap_or_default().revision)
     }
 
-    /// Whether v2 may show v3 keys although the member has not told so, as 0.9.0 does not. With the bridge, v2's index is the revision.
-    pub(super) async fn may_have_untold_bridge(&self, prefix: &str) -> Result<bool, CliError> {
-        let (Ok(Some(api)), None) = (&self.v2, &self.bridge) else { return Ok(false) };
-        if api.rules_out_untold_bridge(prefix).await? {
-            return Ok(false);
-        }
-        let before = self.read_revision(prefix).await;
-        let Some(index) = api.read_index(prefix).await? else { return Ok(false) };
-        Ok(match (before, self.read_revision(prefix).await) {
-            (Ok(before), Ok(after)) => (before..=after).contains(&(index as i64)),
-            _ => true,
-        })
-    }
-
     /// The end of the v2 TTL that the lease of a bridged key stands for.
     pub(super) async fn read_deadline(&self, pair: &KeyValue) -> Result<Option<i64>, CliError> {
         let rest = self.bridge.as_deref().and_then(|bridge| pair.key.strip_prefix(bridge));

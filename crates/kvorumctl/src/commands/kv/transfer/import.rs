@@ -228,7 +228,6 @@ impl Import<'_> {
             None => Tree::default(),
         };
         content.nodes = Tree::default();
-        self.check_untold_bridge(&content.coverage, &nodes).await?;
         let keys = self.summarize_keys(&scope, &mut content.keys)?;
         let mut deletions = if self.args.delete {
             scope.deletions(&content.coverage, keys.has_bridged)?
@@ -345,21 +344,6 @@ impl Import<'_> {
             );
         }
         Ok(false)
-    }
-
-    /// Keeps the tree of a backup away from a bridge whose prefix is not known.
-    async fn check_untold_bridge(&self, coverage: &Coverage, nodes: &Tree) -> CliResult {
-        let is_in_doubt = coverage.is_bridge_unknown
-            && coverage.v2.is_some()
-            && self.args.selection.v2_bridge_prefix.is_none();
-        if !is_in_doubt || !self.cluster.may_have_untold_bridge(self.args.dest()).await? {
-            return Ok(());
-        }
-        if self.args.delete || !nodes.nodes().is_empty() {
-            return Err(hidden_tree_error());
-        }
-        eprint_line("warning: this server seems to have the v2 bridge, whose keys need --v2-bridge-prefix");
-        Ok(())
     }
 
     fn summarize_keys(&self, scope: &Scope, keys: &mut Keys) -> Result<KeySummary, CliError> {

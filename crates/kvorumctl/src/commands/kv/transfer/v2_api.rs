@@ -75,23 +75,6 @@ impl<'a> V2Api<'a> {
         Ok(api)
     }
 
-    /// The current index, if the user may ask for it at `prefix`.
-    pub(super) async fn read_index(&self, prefix: &str) -> Result<Option<u64>, CliError> {
-        Ok(self.get(&mut KeptConnection::default(), &probe_name(prefix), "limit=1").await?.known_index())
-    }
-
-    /// Whether a directory above `prefix` shows that the member would have told its bridge, or is etcd, whose listings have no pages.
-    pub(super) async fn rules_out_untold_bridge(&self, prefix: &str) -> Result<bool, CliError> {
-        let (probe, connection) = (probe_name(prefix), &mut KeptConnection::default());
-        for directory in std::iter::once("/").chain(ancestors(&probe)) {
-            let answer = self.get(connection, directory, "limit=1&hidden=true").await?;
-            if answer.node().is_dir {
-                return Ok(answer.body["includesHidden"] == true || answer.body["more"].is_null());
-            }
-        }
-        Ok(false)
-    }
-
     /// The end of the TTL of a bridged node, if it still has this index.
     ///
     /// The lease of a v3 client has no fixed end. v2 shows it as if it had just been renewed, so its end differs in each answer.
