@@ -51,8 +51,6 @@ COPY --from=builder /image/usr/local/bin/ /usr/local/bin/
 # A new volume that is mounted at one of these folders gets its owner.
 COPY --from=builder --chown=65532:65532 /image/var/lib/kvorum /var/lib/kvorum
 COPY --from=builder --chown=65532:65532 /image/backups /backups
-# After a rollback to 0.9.0, the scripts of `cluster init` find an image for their planner by this label.
-LABEL kvorum.planner=true
 USER 65532:65532
 VOLUME /var/lib/kvorum
 EXPOSE 2379 2380

@@ -19,8 +19,6 @@ services:
   member:
     <<: *service
     image: "${KVORUM_IMAGE}"
-    # Both set ETCD_MAX_LEVEL. The machine writes the second, so a new copy of the folder keeps the hold.
-    env_file: [lib/level.env, {path: held-level.env, required: false}]
     read_only: true
     cap_drop: ["ALL"]
     # Time for a leader to hand over leadership.

@@ -6,7 +6,7 @@
 @FACTS@
 CERTS_VOLUME=kvorum-machine-certs
 
-run_kvorumctl() { docker run --rm --interactive --network none --env KVORUM_START_TIMEOUT --env KVORUM_ACCEPT_LOCKOUT "$(planner_image "$IMAGE")" kvorumctl "$@"; }
+run_kvorumctl() { docker run --rm --interactive --network none --env KVORUM_START_TIMEOUT "$IMAGE" kvorumctl "$@"; }
 compose() { (cd "$home"; with_variables docker compose "$@"); }
 
 # containers SERVICE [OPTION...] prints the newest first.
@@ -57,8 +57,7 @@ inspect_member() {
   with_view read_files
 }
 
-# version [ID] prints that of the described image, or of the member's.
-version() { docker run --rm --network none "${1:-$IMAGE}" version; }
+version() { docker run --rm --network none "$IMAGE" version; }
 pull() { docker pull --quiet "$IMAGE"; }
 check() { compose --progress quiet run --rm --no-deps -T member config check; }
 run_restore() { mkdir -p "$work/input"; chmod -R a+rX "$work/input"; compose --progress quiet run --rm --no-deps -T -v "$work/input:/input:ro,z" member restore "$@"; }
@@ -79,28 +78,12 @@ install_certificates() { mkdir -p "$work/records/$1"; tar -cf - -C "$work/record
 allow_bootstrap() { record bootstrap.yaml 'initial-cluster-state: new'; variables+=(KVORUM_INITIAL_CLUSTER_STATE= KVORUM_CONFIG_FILE=/certs/bootstrap.yaml); }
 forbid_bootstrap() { record bootstrap.yaml 'initial-cluster-state: existing'; }
 
-# Saves the newest container's hold of the level, so that a plain `docker compose up -d` keeps it. A step can still override it.
-save_hold() {
-  # shellcheck disable=SC2016 # Compose expands it.
-  hold="$(docker inspect --format '{{range .Config.Env}}{{println .}}{{end}}' "$(containers member | sed -n 1p)" |
-    sed -n 's/^ETCD_MAX_LEVEL=\(..*\)/ETCD_MAX_LEVEL=${KVORUM_MAX_LEVEL-\1}/p')"
-  file="$home/held-level.env"
-  # Going back to the previous container must not need space on a full disk.
-  if [[ -z $hold ]]; then
-    rm -f "$file"
-  elif [[ ! -f $file || $(< "$file") != "$hold" ]]; then
-    echo "$hold" > "$file.new"
-    sync "$file.new"
-    mv "$file.new" "$file"
-  fi
-}
-
 # shellcheck disable=SC2046
 keep_previous() { previous="$(containers member | sed -n '$p')"; remove $(containers member | sed '$d'); }
 has_previous() { [[ -n $(containers member) ]]; }
 restore_previous() { keep_previous; }
 install_settings() { compose --progress quiet up --no-start --no-deps --no-recreate --scale member=$((${#previous} ? 2 : 1)) member; stop; }
-start_process() { save_hold; docker start "$(containers member | sed -n 1p)" > /dev/null; }
+start_process() { docker start "$(containers member | sed -n 1p)" > /dev/null; }
 stop() { for id in $(containers member); do docker stop "$id" > /dev/null; done; }
 
 drop_previous() {
@@ -108,7 +91,6 @@ drop_previous() {
   # shellcheck disable=SC2046
   remove $(containers member | sed "/$kept/d")
   docker rename "$kept" "$PROJECT-member-1" 2> /dev/null || true
-  save_hold
 }
 
 monitor() {

@@ -71,11 +71,3 @@ relay() {
   done
   exit 1
 }
-
-# Prints IMAGE, or after a rollback the newest image whose kvorumctl can plan.
-planner_image() {
-  for image in "$1" $(docker images --quiet --filter label=kvorum.planner); do
-    ! docker run --rm --pull never --network none "$image" kvorumctl cluster apply --help > /dev/null 2>&1 < /dev/null || { echo "$image"; return; }
-  done
-  echo "$1"
-}

@@ -37,8 +37,7 @@ inspect_member() {
   for file in /etc/kvorum/{kvorum,cluster}.conf "$INSTALL_DIR"/{member,restored,installed,served}; do [[ ! -f $file ]] || { sed "s/^/${file##*/} /" "$file"; echo; }; done
 }
 
-# version [installed] prints that of the described program, or of the member's.
-version() { if [[ -z ${1:-} ]]; then "$program" version; else "$installed" version; fi; }
+version() { "$program" version; }
 check() { runuser="$(type -P runuser)"; cd /var/lib/kvorum; with_variables "$runuser" -u kvorum -- "$program" config check; }
 # If it finds systemctl, the restore takes the installed settings, which a dry run has not replaced by the folder's.
 run_restore() { (cd /var/lib/kvorum; with_variables /usr/bin/env PATH=/nonexistent "$program" restore "$@"); }
@@ -46,8 +45,7 @@ export_dir() { cp -Rp "$1/." "$2"; }
 show_log() { journalctl --no-pager --lines 10 --unit $UNIT; }
 monitor() { fail "Under systemd, let your own Prometheus scrape port 2382 of each member over HTTPS: see docs/operations/monitoring.md."; }
 
-# The run has made the decisions that the package's scripts would make.
-install_package() { KVORUM_ACCEPT_LOCKOUT=true KVORUM_HOLD_LEVEL=false DEBIAN_FRONTEND=noninteractive dpkg --force-confold --install "$PACKAGES/$package/kvorum.deb"; }
+install_package() { DEBIAN_FRONTEND=noninteractive dpkg --force-confold --install "$PACKAGES/$package/kvorum.deb"; }
 
 # install_dependencies SECONDS waits so long for the lock of dpkg, even if nothing is missing. needrestart would restart other services.
 install_dependencies() {
@@ -100,7 +98,7 @@ install_settings() {
     replace_file $PACKAGES/previous-kvorum -m 0755 < "$installed"
     use_program $PACKAGES/previous-kvorum $PREVIOUS/drop-in
   fi
-  changes="$(printf '%s\n' "${variables[@]}" | grep -E '^ETCD_(MAX_LEVEL|INITIAL_CLUSTER)=')"
+  changes="$(printf '%s\n' "${variables[@]}" | grep '^ETCD_INITIAL_CLUSTER=')"
   replace_file $SETTINGS -m 0600 < <(cat cluster.conf; echo "$changes")
   replace_file $DROP_IN -m 0644 < lib/drop-in.conf
   systemctl daemon-reload

@@ -32,15 +32,13 @@ fn predict(target: &Target, state: &mut State, step: &Step) {
     let mut change =
         |at: &usize, change: &dyn Fn(&mut Machine)| state.machines[*at].iter_mut().for_each(change);
     let install = |machine: &mut Machine, launch: &Launch| {
-        (machine.is_current, machine.changes_program, machine.hold) =
-            (!launch.lists_cluster, false, launch.hold);
-        machine.announced_level = launch.hold.or(machine.program_level);
+        (machine.is_current, machine.changes_program) = (!launch.lists_cluster, false);
     };
     match step {
         // The level of a program is known only when the machine has it.
         Step::CopyProgram(at) => {
             let level = state.cluster.as_ref().and_then(|cluster| cluster.level);
-            change(at, &|machine| machine.program_level = machine.announced_level.max(level).or(Some(0)));
+            change(at, &|machine| machine.program_level = level.or(Some(0)));
         }
         Step::InstallFiles(at) => change(at, &|machine| machine.has_files = true),
         Step::Check(at, _) => change(at, &|machine| machine.check = Check::Passed),
@@ -67,6 +65,10 @@ fn predict(target: &Target, state: &mut State, step: &Step) {
                 target.restore.clone().map(|identity| Restored { identity, is_started: false });
         }),
         Step::Monitor(at) => change(at, &|machine| machine.needs_monitoring = false),
+        Step::RaiseLevel => {
+            let level = state.machines.iter().flatten().filter_map(|machine| machine.program_level).max();
+            state.cluster.iter_mut().for_each(|cluster| cluster.level = level);
+        }
         Step::Ask(consent) => drop(state.consents.insert(consent.clone())),
         Step::Wait(_) => pass_time(target, state),
         _ => {}

@@ -25,12 +25,12 @@ pub enum Problem {
     #[error("{0} could not start with these settings:\n{1}")]
     InvalidSettings(String, String),
     #[error(
-        "{0} would support only level {1}, and the cluster has level {2}. Name a newer program, and remove a lower max-level. To \
+        "{0} would support only level {1}, and the cluster has level {2}. Name a newer program. To \
          go back, restore a snapshot with the old program"
     )]
     BelowLevel(String, u32, u32),
     #[error(
-        "the level cannot be raised together with a change of the program, or while cluster.yaml has max-level. Apply that \
+        "the level cannot be raised together with a change of the program. Apply that \
          change first, and raise the level in a later run"
     )]
     CannotRaiseLevel,

@@ -40,9 +40,7 @@ pub struct Target {
     pub is_protected: bool,
     /// Whether an empty member takes the place of the voter with its name and host.
     pub replaces_itself: bool,
-    /// The setting `max-level`.
-    pub max_level: Option<u32>,
-    /// Whether the run ends the hold of the level.
+    /// Whether the run raises the cluster to the level of the described program.
     pub raises_level: bool,
     /// The quota, if the description decides it.
     pub quota_bytes: Option<u64>,
@@ -105,8 +103,6 @@ pub enum Check {
     Pending,
     /// The member can start.
     Passed,
-    /// It can start, but clients can lose their access.
-    LocksOut,
     /// Its report.
     Failed(String),
 }
@@ -142,14 +138,10 @@ pub struct Machine {
     pub restored: Option<Restored>,
     /// The member's process.
     pub process: Process,
-    /// Whether the member has the described settings and program, apart from `max-level`.
+    /// Whether the member has the described settings and program.
     pub is_current: bool,
     /// Whether the member has another program than the described one.
     pub changes_program: bool,
-    /// The `max-level` that the member has.
-    pub hold: Option<u32>,
-    /// The highest level that the member's program and `max-level` allow.
-    pub announced_level: Option<u32>,
     /// Whether the machine still keeps the settings from before the last start.
     pub has_previous: bool,
     /// Whether Prometheus should run there, and does not have the current files.
@@ -189,6 +181,7 @@ pub enum Site {
 
 /// An entry of the member list.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
 pub struct Member {
     /// Its id.
     pub id: u64,
@@ -206,8 +199,8 @@ pub struct Member {
     pub site: Site,
     /// For how long this run has seen it serve without a break. `None` if it does not serve.
     pub serving_for: Option<Duration>,
-    /// See [`Machine::announced_level`].
-    pub announced_level: Option<u32>,
+    /// Whether its probe is answered.
+    pub answers: bool,
     /// The size that counts towards its quota.
     pub size_bytes: u64,
     /// Its quota.

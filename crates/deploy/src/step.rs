@@ -12,8 +12,6 @@ pub enum Consent {
     Discard(String),
     /// An empty cluster is started, although the description has had one before.
     Bootstrap,
-    /// Clients without a password can lose their access.
-    Lockout,
     /// The cluster has too few voters to serve during a restart.
     Pause,
 }
@@ -29,7 +27,6 @@ impl Consent {
             Self::Bootstrap => "no machine has data, although this cluster may have run before, so a new and empty cluster will be \
                 started. To get the data back instead, mount the disks, correct the hosts, or restore a backup"
                 .to_owned(),
-            Self::Lockout => "the new version can lock clients out, as the warning above says".to_owned(),
             Self::Pause => {
                 "the cluster has fewer than three voters, so it will not serve while a member restarts".to_owned()
             }
@@ -42,7 +39,6 @@ impl Consent {
             Self::Remove(name) => format!("--allow-remove={name}"),
             Self::Discard(name) => format!("--allow-discard={name}"),
             Self::Bootstrap => "--allow-bootstrap".to_owned(),
-            Self::Lockout => "--allow-lockout".to_owned(),
             Self::Pause => "--allow-pause".to_owned(),
         }
     }
@@ -51,8 +47,6 @@ impl Consent {
 /// How a start differs from the folder's settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Launch {
-    /// The member's `max-level`.
-    pub hold: Option<u32>,
     /// Whether this one start may bootstrap a cluster.
     pub bootstraps: bool,
     /// Whether `initial-cluster` is the cluster's member list, which an empty member needs if the description has another.
@@ -101,6 +95,8 @@ pub enum Step {
     Restore(usize, Launch),
     /// Starts Prometheus and Grafana with the current files.
     Monitor(usize),
+    /// Has the cluster raise its level.
+    RaiseLevel,
     /// Gets the operator's consent, or ends the run.
     Ask(Consent),
     /// Observes again. The text says what the operator is waiting for, unless it is empty.
@@ -134,11 +130,8 @@ impl Step {
     /// The step's line in a plan. `None` for a step that is not shown.
     pub fn describe(&self, target: &Target) -> Option<String> {
         let name = |at: &usize| &target.members[*at].name;
-        let start = |verb: &str, at: &usize, launch: &Launch| match launch.hold {
-            _ if launch.bootstraps => format!("bootstrap {}", name(at)),
-            Some(level) => format!("{verb} {}, and hold the level at {level}", name(at)),
-            None if target.raises_level => format!("{verb} {}, to raise the level", name(at)),
-            None => format!("{verb} {}", name(at)),
+        let start = |verb: &str, at: &usize, launch: &Launch| {
+            format!("{} {}", if launch.bootstraps { "bootstrap" } else { verb }, name(at))
         };
         Some(match self {
             Self::CopyProgram(at) => format!("copy the program to {}", name(at)),
@@ -158,6 +151,7 @@ impl Step {
             Self::Stop(at) => format!("stop {}", name(at)),
             Self::Restore(at, _) => format!("restore {}, which drops all writes since the backup", name(at)),
             Self::Monitor(at) => format!("start Prometheus and Grafana on {}", name(at)),
+            Self::RaiseLevel => "raise the level, after which a rollback needs a snapshot".to_owned(),
             Self::Confirm(_) | Self::Ask(_) | Self::Wait(_) | Self::Fail(_) | Self::Done => return None,
         })
     }

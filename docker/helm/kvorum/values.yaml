@@ -30,7 +30,7 @@ initialClusterState: new
 # After a lost quorum, prefer `kvorum recover`, as the guide says.
 forceNewClusterOn: ""
 
-# Holds the level of the data format, so that an upgrade can be rolled back: docs/operations/upgrade.md. 0 is no limit.
+# The level of the data format rises no higher than this: docs/operations/upgrade.md. 0 is no limit.
 maxLevel: 0
 
 storage:
@@ -74,8 +74,6 @@ auth:
   # With --v2-bridge-prefix=/v2/, name the bridged keys: /v2/coreos.com/network.
   # Removing a prefix here does not close it: run `kvorumctl role revoke-permission v2-anonymous PREFIX --prefix`.
   v2AnonymousPrefixes: []
-  # With v2 on, an upgrade from before 0.10.0 can lock clients out. It needs those prefixes, or this confirmation: docs/operations/helm.md.
-  acceptLockout: false
   # Of the job that adds the users. A ResourceQuota refuses a pod that lacks what it counts.
   resources:
     requests: {cpu: 100m, memory: 128Mi}

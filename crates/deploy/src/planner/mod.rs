@@ -34,6 +34,7 @@ pub fn next_step(target: &Target, state: &State) -> Step {
         Planner::restart_outdated,
         Planner::monitor,
         Planner::report_unreachable,
+        Planner::raise_level,
     ];
     phases.iter().find_map(|phase| phase(&planner)).unwrap_or(Step::Done)
 }
@@ -108,40 +109,20 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The level at which an upgrade holds the cluster: the highest that all members allow at present.
-    fn held_level(&self) -> Option<u32> {
-        let of_machines = self.machines().filter(|(at, machine)| {
-            machine.data == Data::Own && (self.serving_cluster().is_none() || self.listed(*at).is_some())
-        });
-        let announced = of_machines.map(|(_, machine)| machine.announced_level);
-        let lowest =
-            announced.chain(self.members().iter().map(|member| member.announced_level)).flatten().min()?;
-        Some(lowest.max(self.level().unwrap_or_default()))
-    }
-
     fn level(&self) -> Option<u32> {
         self.state.cluster.as_ref()?.level
     }
 
     fn launch(&self, at: usize, machine: &Machine) -> Launch {
-        let is_upgrade = |level: &u32| machine.program_level.is_some_and(|supported| supported > *level);
-        let held = self.held_level().filter(is_upgrade).filter(|_| !self.target.raises_level);
         let has_other_list = self.members().len() != self.target.members.len()
             || !self.members().iter().all(|member| self.is_described(member));
         Launch {
-            hold: self.target.max_level.or(held),
             bootstraps: false,
             lists_cluster: machine.data == Data::Empty
                 && self.target.restore.is_none()
                 && self.listed(at).is_some()
                 && has_other_list,
         }
-    }
-
-    fn is_outdated(&self, machine: &Machine) -> bool {
-        !machine.is_current
-            || self.target.max_level.is_some_and(|level| machine.hold != Some(level))
-            || self.target.raises_level && machine.hold.is_some()
     }
 
     fn ask(&self, consent: Consent) -> Option<Step> {
@@ -178,6 +159,12 @@ impl<'a> Planner<'a> {
 
     fn report_unreachable(&self) -> Option<Step> {
         self.unreachable().next().map(|(_, problem)| Step::Fail(problem))
+    }
+
+    /// It comes last, because it cannot be undone.
+    fn raise_level(&self) -> Option<Step> {
+        let is_lower = self.machines().any(|(_, machine)| self.level() < machine.program_level);
+        (self.target.raises_level && is_lower).then_some(Step::RaiseLevel)
     }
 }
 

@@ -50,7 +50,7 @@ impl Planner<'_> {
 
     fn unsafe_setting(&self) -> Option<Problem> {
         let changes_program = self.machines().any(|(_, machine)| machine.changes_program);
-        if self.target.raises_level && (changes_program || self.target.max_level.is_some()) {
+        if self.target.raises_level && changes_program {
             return Some(Problem::CannotRaiseLevel);
         }
         // A restore replaces the data, and its level.
@@ -58,11 +58,8 @@ impl Planner<'_> {
             return None;
         }
         let below_level = |(at, machine): (usize, &Machine)| {
-            let supported = machine.program_level.into_iter().chain(self.target.max_level).min()?;
-            let level = self.level().filter(|level| supported < *level)?;
-            // A `max-level` that the member has already does no new harm.
-            let is_new = machine.program_level == Some(supported) || machine.hold != Some(supported);
-            is_new.then(|| Problem::BelowLevel(self.name(at), supported, level))
+            let (supported, level) = machine.program_level.zip(self.level())?;
+            (supported < level).then(|| Problem::BelowLevel(self.name(at), supported, level))
         };
         self.machines().find_map(below_level).or_else(|| {
             let quota = self.target.quota_bytes?;
@@ -113,14 +110,14 @@ impl Planner<'_> {
             machine.is_started || is_confirmed && !self.changes_cluster()
         };
         let pending = || self.machines().filter(|(_, machine)| !is_waiting(machine));
-        let launch = Launch { hold: self.target.max_level, bootstraps: true, lists_cluster: false };
+        let launch = Launch { bootstraps: true, lists_cluster: false };
         pending()
             .find_map(|(at, machine)| match &machine.check {
                 Check::Pending => Some(Step::Check(at, launch)),
                 Check::Failed(report) => {
                     Some(Step::Fail(Problem::InvalidSettings(self.name(at), report.clone())))
                 }
-                Check::Passed | Check::LocksOut => None,
+                Check::Passed => None,
             })
             .or_else(|| pending().next().map(|(at, _)| Step::Start(at, launch)))
     }
@@ -134,25 +131,19 @@ impl Planner<'_> {
                 && self.moved_member(*at, machine).is_none()
                 || machine.is_fenced && self.changes_cluster() && self.serving_cluster().is_some();
             let is_restored = self.target.restore.is_some() && machine.is_backup_tested;
-            (self.is_outdated(machine) || machine.process == Process::Stopped) && !is_stale && !is_restored
+            (!machine.is_current || machine.process == Process::Stopped) && !is_stale && !is_restored
         };
-        let failed =
-            self.machines().filter(will_start).find_map(|(at, machine)| self.check_machine(at, machine));
-        failed.or_else(|| self.ask_for_lockout())
+        self.machines().filter(will_start).find_map(|(at, machine)| self.check_machine(at, machine))
     }
 
     pub(super) fn check_machine(&self, at: usize, machine: &Machine) -> Option<Step> {
         match &machine.check {
             Check::Pending => Some(Step::Check(at, self.launch(at, machine))),
             // A stopped member may start with its own settings all the same, for example without its archive.
-            Check::Failed(report) if self.is_outdated(machine) => {
+            Check::Failed(report) if !machine.is_current => {
                 Some(Step::Fail(Problem::InvalidSettings(self.name(at), report.clone())))
             }
             _ => None,
         }
-    }
-
-    pub(super) fn ask_for_lockout(&self) -> Option<Step> {
-        self.machines().find(|(_, machine)| machine.check == Check::LocksOut).and(self.ask(Consent::Lockout))
     }
 }

@@ -23,7 +23,7 @@ impl Planner<'_> {
                     Some(Step::Restart(at, launch))
                 }
                 // A member that joins with the cluster's list is not current, and must not lose its download for that.
-                _ if !self.is_outdated(machine) || launch.lists_cluster && !machine.changes_program => None,
+                _ if machine.is_current || launch.lists_cluster && !machine.changes_program => None,
                 // It may still vote, for example while it catches up.
                 _ => {
                     let is_spare = self.listed(at).is_some_and(|member| {
@@ -77,8 +77,7 @@ impl Planner<'_> {
     /// A member with unconfirmed settings gets its usual time, and then its previous ones.
     fn unreachable_quorum(&self) -> Option<Problem> {
         let is_away = |member: &&Member| {
-            member.announced_level.is_none()
-                && self.unreachable().any(|(at, _)| self.target.members[at].host == member.host)
+            !member.answers && self.unreachable().any(|(at, _)| self.target.members[at].host == member.host)
         };
         let (voters, away) = (self.voters().count(), self.voters().filter(is_away).count());
         let is_confirmed = self.machines().all(|(_, machine)| !machine.has_previous);
@@ -156,7 +155,7 @@ impl Planner<'_> {
 
     /// Restarts the leader last, so that it hands over only once.
     pub(super) fn restart_outdated(&self) -> Option<Step> {
-        let outdated = self.machines().filter(|(_, machine)| self.is_outdated(machine));
+        let outdated = self.machines().filter(|(_, machine)| !machine.is_current);
         let listed = outdated.filter_map(|(at, machine)| Some((at, machine, self.listed(at)?)));
         let (at, machine, member) = listed.min_by_key(|(_, _, member)| member.is_leader)?;
         let is_unavoidable = self.voters().count() < 3 && self.others_down(member).next().is_none();

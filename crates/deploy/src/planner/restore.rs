@@ -41,7 +41,7 @@ impl Planner<'_> {
         // The machines that need no restore can still get other settings.
         let mut outdated = self
             .machines()
-            .filter(|(at, machine)| self.is_outdated(machine) && pending().all(|(other, _)| other != *at));
+            .filter(|(at, machine)| !machine.is_current && pending().all(|(other, _)| other != *at));
         // A mistyped host can be a machine of another cluster. `member` asks its own question.
         let foreign =
             pending().filter(|(_, machine)| machine.data == Data::OtherCluster && self.changes_cluster());
@@ -50,7 +50,6 @@ impl Planner<'_> {
             .chain(pending().filter_map(|(at, machine)| self.check_before_restore(at, machine)))
             .next()
             .or_else(|| outdated.find_map(|(at, machine)| self.check_machine(at, machine)))
-            .or_else(|| self.ask_for_lockout())
             .or_else(|| untested().map(|(at, machine)| Step::TestBackup(at, self.launch(at, machine))))
             .or_else(|| running().map(|(at, _)| Step::Stop(at)))
             .or(Some(Step::Restore(first, self.launch(first, first_machine))))
@@ -60,9 +59,7 @@ impl Planner<'_> {
     fn start_restored(&self, restored: &[(usize, &Machine)]) -> Option<Step> {
         let is_majority = restored.len() >= quorum(self.target.members.len());
         let &(at, machine) = restored.iter().find(|(_, machine)| is_majority && !has_run(machine))?;
-        self.check_machine(at, machine)
-            .or_else(|| self.ask_for_lockout())
-            .or(Some(Step::Start(at, self.launch(at, machine))))
+        self.check_machine(at, machine).or(Some(Step::Start(at, self.launch(at, machine))))
     }
 
     /// The check also reads the old data, which may be damaged or too new. So it counts only if that data is in use.

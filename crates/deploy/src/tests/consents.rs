@@ -1,7 +1,7 @@
 //! For each consent, a state in which the planner asks for it, and the step that it then takes.
 
 use super::example::Example;
-use crate::{Check, Consent, Data, ELECTION_TIMEOUT, Launch, Process, Step};
+use crate::{Consent, Data, ELECTION_TIMEOUT, Launch, Process, Step};
 
 /// Returns the step that follows the consent.
 fn after_consent(mut example: Example, consent: Consent) -> Step {
@@ -65,13 +65,6 @@ fn only_second_bootstrap_needs_consent() {
     // The workstation's directory can be an old copy.
     example.machine(1).served_as = Some("host1".to_owned());
     assert_eq!(after_consent(example, Consent::Bootstrap), bootstrap);
-}
-
-#[test]
-fn lockout_needs_consent() {
-    let mut example = Example::serving(3);
-    (example.machine(1).is_current, example.machine(1).check) = (false, Check::LocksOut);
-    assert_eq!(after_consent(example, Consent::Lockout), Step::Restart(1, Launch::default()));
 }
 
 #[test]

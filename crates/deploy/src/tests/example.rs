@@ -24,7 +24,6 @@ impl Example {
                 served_as: Some(member.host.clone()),
                 process: Process::Serving,
                 is_current: true,
-                announced_level: Some(LEVEL),
                 ..empty_machine()
             })
         });
@@ -35,7 +34,7 @@ impl Example {
             has_started: true,
             is_leader: id == 0,
             serving_for: Some(Duration::from_mins(1)),
-            announced_level: Some(LEVEL),
+            answers: true,
             ..Member::default()
         });
         let cluster = Cluster { members: listed.collect(), has_leader: true, level: Some(LEVEL) };

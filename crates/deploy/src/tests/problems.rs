@@ -76,7 +76,7 @@ fn unreachable_majority_is_named_without_the_start_timeout() {
     example.lose_leader();
     for at in [1, 2] {
         example.cut_off(at);
-        example.member(at).announced_level = None;
+        example.member(at).answers = false;
     }
     example.state.waited = crate::ELECTION_TIMEOUT;
     assert_eq!(example.next(), Step::Fail(Problem::QuorumUnreachable("node1, node2".to_owned())));
@@ -99,24 +99,17 @@ fn invalid_settings_on_one_machine_stop_no_other() {
 }
 
 #[test]
-fn program_or_max_level_below_level_is_refused() {
+fn program_below_level_is_refused() {
     let mut example = Example::serving(3);
     example.machine(1).program_level = Some(LEVEL - 1);
     assert_fails(&example, Problem::BelowLevel(node(1), LEVEL - 1, LEVEL));
-
-    let mut example = Example::serving(3);
-    example.target.max_level = Some(LEVEL - 1);
-    assert_fails(&example, Problem::BelowLevel(node(0), LEVEL - 1, LEVEL));
 }
 
 #[test]
-fn level_is_not_raised_with_new_program_or_max_level() {
-    for (changes_program, max_level) in [(true, None), (false, Some(LEVEL))] {
-        let mut example = Example::serving(3);
-        (example.target.raises_level, example.target.max_level) = (true, max_level);
-        example.machine(1).changes_program = changes_program;
-        assert_fails(&example, Problem::CannotRaiseLevel);
-    }
+fn level_is_not_raised_with_new_program() {
+    let mut example = Example::serving(3);
+    (example.target.raises_level, example.machine(1).changes_program) = (true, true);
+    assert_fails(&example, Problem::CannotRaiseLevel);
 }
 
 #[test]

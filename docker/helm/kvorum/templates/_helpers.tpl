@@ -56,23 +56,6 @@ spec:
 {{- end }}
 {{- end }}
 
-{{/* Whether the image applies the users of v3 to v2, as all do since 0.10.0. A tag that is no version counts as a new one. */}}
-{{- define "kvorum.v2FollowsV3" -}}
-{{ regexMatch "^v?0\\.[0-9]\\.[0-9]" (toString (.Values.image.tag | default .Chart.AppVersion)) | not }}
-{{- end }}
-
-{{/* Not empty if this upgrade gives such an image to members that have an older one. */}}
-{{- define "kvorum.startsToFollowV3" -}}
-{{- $stored := lookup "v1" "ConfigMap" .Release.Namespace (include "kvorum.fullname" .) -}}
-{{- $before := dig "metadata" "annotations" "kvorum/v2-follows-v3" "false" $stored -}}
-{{- if and $stored (ne $before "true") (eq (include "kvorum.v2FollowsV3" .) "true") }}true{{ end -}}
-{{- end }}
-
-{{/* Not empty if the members get root's password. Before 0.10.0, that would also give v2 its own users. */}}
-{{- define "kvorum.mountsRootSecret" -}}
-{{- if and .Values.auth.rootSecret (eq (include "kvorum.v2FollowsV3" .) "true") }}true{{ end -}}
-{{- end }}
-
 {{/*
 The members' --initial-root-password-file, with which they serve nobody until authentication is on. A release that runs without it does
 not get it here: its cluster may be open, and a restarted member would not be ready before the job has run, which `--wait` starts after the
@@ -81,7 +64,7 @@ rollout. It gets the setting from a hook that follows that job: see users.yaml.
 {{- define "kvorum.rootPasswordFile" -}}
 {{- $stored := lookup "v1" "ConfigMap" .Release.Namespace (include "kvorum.fullname" .) -}}
 {{- $before := dig "data" "ETCD_INITIAL_ROOT_PASSWORD_FILE" "" $stored -}}
-{{- if and (include "kvorum.mountsRootSecret" .) (or (not $stored) $before) }}{{ include "kvorum.rootPasswordPath" . }}{{ end -}}
+{{- if and .Values.auth.rootSecret (or (not $stored) $before) }}{{ include "kvorum.rootPasswordPath" . }}{{ end -}}
 {{- end }}
 
 {{- define "kvorum.rootPasswordPath" -}}

@@ -67,18 +67,6 @@
 {{- if and .Values.restore.enabled $earlier (eq $earlier (include "kvorum.restoreTarget" .)) }}
 {{- fail (printf "restore.extraArgs still has the target of an earlier restore (%s), which would drop every write since: set it anew. To use this target again, first upgrade without it" (trim $earlier)) }}
 {{- end }}
-{{- if and (include "kvorum.startsToFollowV3" .) (not .Values.auth.v2AnonymousPrefixes) (not .Values.auth.acceptLockout) }}
-{{- /* The chart's --enable-v2=false overrides a variable, and the last argument counts. */}}
-{{- $servesV2 := false }}
-{{- range .Values.extraArgs }}
-{{- if regexMatch "^--?enable-v2(=|$)" (toString .) }}
-{{- $servesV2 = not (regexMatch "(?i)=(0|f|false)$" (toString .)) }}
-{{- end }}
-{{- end }}
-{{- if and $servesV2 (or .Values.auth.rootSecret (has "v2-bridge-prefix" $flags)) }}
-{{- fail "clients can be locked out: since 0.10.0, the users of v3 also protect v2, and those of v2 its bridged keys. List the prefixes that v2 clients use without a password in auth.v2AnonymousPrefixes, or set auth.acceptLockout=true (docs/operations/helm.md, Upgrade)" }}
-{{- end }}
-{{- end }}
 {{- /* CURRENT_JOB stops only the jobs that have not started yet. */}}
 {{- $job := dig "data" "CURRENT_JOB" "" $stored }}
 {{- if and (hasPrefix "restore-" $job) (ne $job (include "kvorum.currentJob" .)) }}

@@ -9,7 +9,8 @@ metadata:
     # A target that stays in the values after its restore must not be taken for that of the next one.
     kvorum/earlier-restore-target: {{ ternary "" (include "kvorum.restoreTarget" .) .Values.restore.enabled | quote }}
     kvorum/restore-began: {{ include "kvorum.restoreBegan" . | quote }}
-    kvorum/v2-follows-v3: {{ include "kvorum.v2FollowsV3" . | quote }}
+    # Without it, the chart 0.10.0 would take a rollback by `helm upgrade` for an upgrade from 0.9.0, and refuse.
+    kvorum/v2-follows-v3: "true"
 # Each key is always present. Without server-side apply, Helm would never remove one that a failed upgrade has added.
 data:
   ETCD_INITIAL_CLUSTER: {{ include "kvorum.initialCluster" . | quote }}
@@ -150,7 +151,7 @@ spec:
               valueFrom:
                 configMapKeyRef: {name: {{ quote $fullname }}, key: ETCD_FORCE_NEW_CLUSTER, optional: true}
             {{- end }}
-            {{- if include "kvorum.mountsRootSecret" . }}
+            {{- if .Values.auth.rootSecret }}
             - name: ETCD_INITIAL_ROOT_PASSWORD_FILE
               valueFrom:
                 configMapKeyRef: {name: {{ quote $fullname }}, key: ETCD_INITIAL_ROOT_PASSWORD_FILE, optional: true}
@@ -160,7 +161,6 @@ spec:
                 configMapKeyRef: {name: "{{ $fullname }}-auth-enabled", key: file, optional: true}
             {{- end }}
             {{- with .Values.maxLevel }}
-            # Older versions ignore the variable, but would refuse the flag.
             - {name: ETCD_MAX_LEVEL, value: {{ quote . }}}
             {{- end }}
             {{- if .Values.backup.caSecret }}
@@ -191,7 +191,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvorum}
             - {name: tmp, mountPath: /tmp}
-            {{- if include "kvorum.mountsRootSecret" . }}
+            {{- if .Values.auth.rootSecret }}
             - {name: root, mountPath: /etc/kvorum/root, readOnly: true}
             {{- end }}
             {{- if .Values.backup.caSecret }}
@@ -204,7 +204,7 @@ spec:
       volumes:
         # The tools unpack snapshots in /tmp, which may be larger than the memory.
         - {name: tmp, emptyDir: {}}
-        {{- if include "kvorum.mountsRootSecret" . }}
+        {{- if .Values.auth.rootSecret }}
         # A member whose data has users also starts without the secret.
         - name: root
           secret: {secretName: {{ quote .Values.auth.rootSecret }}, defaultMode: 288, optional: true}

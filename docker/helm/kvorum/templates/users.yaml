@@ -20,31 +20,20 @@
 {{- $grants = append $grants (dict "args" (list "role" "grant-permission" "--prefix" "--" "v2-anonymous" "readwrite" (replace "$" "$$" .))) }}
 {{- end }}
 {{- end }}
-{{- $jobs := dict "users" (append (concat $steps $grants) (dict "args" (list "auth" "enable"))) }}
-{{- /* The prefixes must be open before the first member restarts. A cluster that does not serve would block the upgrade that repairs it. */}}
-{{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname | dig "status" "readyReplicas" 0 }}
-{{- if and $grants $ready (include "kvorum.startsToFollowV3" .) }}
-{{- $_ := set $jobs "v2-open" $grants }}
-{{- end }}
-{{- range $job, $steps := $jobs }}
-{{- $isEarly := ne $job "users" }}
+{{- $steps = append (concat $steps $grants) (dict "args" (list "auth" "enable")) }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $fullname }}-{{ $job }}
+  name: {{ $fullname }}-users
   labels: {{- include "kvorum.selector" $ | nindent 4 }}
   annotations:
-    helm.sh/hook: {{ ternary "pre-upgrade" "post-install,post-upgrade" $isEarly }}
+    helm.sh/hook: post-install,post-upgrade
     # After the certificates.
     helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 20
-  {{- if $isEarly }}
-  # CURRENT_JOB is not yet that of this upgrade, so only this limit ends the job of one that has failed.
-  activeDeadlineSeconds: 240
-  {{- end }}
   template:
     metadata:
       labels: {{ toJson $.Values.podLabels }}
@@ -59,11 +48,7 @@ spec:
       {{- end }}
         - name: step-{{ $at }}
           {{- include "kvorum.container" $ | nindent 10 }}
-          {{- if $isEarly }}
-          command: [/usr/local/bin/kvorumctl]
-          {{- else }}
           {{- include "kvorum.jobCommand" $ | nindent 10 }}
-          {{- end }}
           args: {{ toJson $step.args }}
           resources: {{ toJson $.Values.auth.resources }}
           env:
@@ -97,7 +82,6 @@ spec:
           secret: {secretName: {{ include "kvorum.tlsSecret" (list $ "client") }}, defaultMode: 288}
         {{- end }}
 {{- end }}
-{{- end }}
 {{- /*
 Members read this when their container starts, so it needs no rollout. A hook outlives its release, so one without auth.rootSecret empties it.
 */}}
@@ -118,7 +102,7 @@ metadata:
 data:
   file: ""
 {{- end }}
-{{- $needsFile := and (include "kvorum.mountsRootSecret" .) (not (include "kvorum.rootPasswordFile" .)) }}
+{{- $needsFile := and .Values.auth.rootSecret (not (include "kvorum.rootPasswordFile" .)) }}
 {{- $file := ternary (include "kvorum.rootPasswordPath" .) "" (not (empty $needsFile)) }}
 {{- if and (ne $file $storedFile) (not .Values.restore.enabled) }}
 ---

@@ -16,8 +16,6 @@ impl Run<'_> {
                 if launch.bootstraps {
                     self.check_bootstrap()?;
                 }
-                let is_allowed = !self.locks_out(*at) || self.has(&Consent::Lockout);
-                require(is_allowed, "clients are locked out without consent")?;
                 self.check_stop(self.host(*at))
             }
             Step::Stop(at) | Step::Restore(at, _) => {
@@ -33,6 +31,19 @@ impl Run<'_> {
             Step::Confirm(at) => {
                 let settings = self.world.machines[&self.host(*at)].settings.as_ref();
                 require(settings.is_some_and(|own| own.flaw.is_none()), "bad settings are confirmed")
+            }
+            Step::RaiseLevel => {
+                require(self.target.raises_level, "the level rises unasked")?;
+                let has_program = |host: &Host| {
+                    self.world.machines[host]
+                        .settings
+                        .as_ref()
+                        .is_some_and(|own| own.program == self.description.program)
+                };
+                require(
+                    self.description.hosts().iter().all(has_program),
+                    "the level rises before an upgrade has ended",
+                )
             }
             Step::Remove { id, stops_first, .. } => self.check_removal(*id, *stops_first),
             _ => Ok(()),
@@ -75,7 +86,7 @@ impl Run<'_> {
             let machine = &self.world.machines[&described.host];
             let is_checked = notes.check != Check::Pending || notes.is_backup_tested;
             !self.is_reached(described.host)
-                || machine.settings.as_ref().is_some_and(|own| own.equals_apart_from_level(&described))
+                || machine.settings.as_ref().is_some_and(|own| *own == described)
                 || machine.disk.is_some()
                     && !self.has_listed_data(described.host)
                     && self.target.restore.is_none()
@@ -140,13 +151,6 @@ impl Run<'_> {
 }
 
 impl World {
-    pub(super) fn check_levels(&self) -> Verdict {
-        require(
-            self.clusters.iter().all(|cluster| cluster.level <= cluster.allowed_level),
-            "the level rises unasked",
-        )
-    }
-
     pub(super) fn check_is_described(&self, description: &Description) -> Verdict {
         let cluster = self.clusters.last().ok_or("there is no cluster")?;
         let own = || cluster.list.iter().filter(|entry| !entry.is_of_other_site);
@@ -157,8 +161,7 @@ impl World {
             let entry = entry.ok_or("a described member is no voter")?;
             require(machine.has_data_of(self.clusters.len() - 1, entry.id), "a member has other data")?;
             require(machine.serves(), "a described member does not serve")?;
-            let is_current =
-                machine.settings.as_ref().is_some_and(|own| own.equals_apart_from_level(&described));
+            let is_current = machine.settings.as_ref().is_some_and(|own| *own == described);
             require(
                 is_current && machine.files.as_ref() == Some(description),
                 "a member has other settings",

@@ -1,4 +1,4 @@
-//! What the members do by themselves as time passes: they start, join, elect a leader, catch up, and raise the level.
+//! What the members do by themselves as time passes: they start, join, elect a leader, and catch up.
 
 use std::time::Duration;
 
@@ -156,11 +156,8 @@ impl World {
         let needed = if self.auto_replace { hosts.len() } else { hosts.len() / 2 + 1 };
         if founders.contains(&host) && founders.len() >= needed {
             self.note("a cluster is bootstrapped");
-            let levels =
-                || founders.iter().filter_map(|peer| self.peer(*peer)).map(Settings::announced_level);
-            let (level, allowed_level) =
-                levels().min().zip(levels().max()).expect("the member itself is a founder");
-            self.clusters.push(Cluster { allowed_level, ..Cluster::new(hosts, level) });
+            let programs = founders.iter().filter_map(|peer| self.peer(*peer)).map(|own| own.program);
+            self.clusters.push(Cluster::new(hosts, programs.min().expect("the member itself is a founder")));
             for founder in founders {
                 self.machine(founder).disk = Some(self.disk_for(self.clusters.len() - 1, founder));
             }
@@ -200,17 +197,13 @@ impl World {
             let since = *process.follows_since.get_or_insert(self.now);
             process.serves = since + process.catch_up <= self.now;
             let entry = &mut self.clusters[*at].list[*position];
-            (entry.has_started, entry.announced_level) = (true, settings.announced_level());
+            (entry.has_started, entry.program) = (true, settings.program);
             entry.name.clone_from(&settings.name);
             if process.serves {
                 let first_served = *process.first_served.get_or_insert(self.now);
                 entry.is_learner &= !(entry.promotes_itself && first_served + 2 * TICK <= self.now);
                 process.catch_up = Duration::ZERO;
             }
-        }
-        for cluster in self.clusters.iter_mut().filter(|cluster| cluster.leader.is_some()) {
-            let lowest = cluster.list.iter().map(|entry| entry.announced_level).min();
-            cluster.level = cluster.level.max(lowest.unwrap_or_default());
         }
         for (host, at, _) in followers {
             let Some(disk) = self.machines.get_mut(&host).and_then(|own| own.disk.as_mut()) else { continue };

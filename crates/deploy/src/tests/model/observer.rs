@@ -11,7 +11,6 @@ struct Probe {
     host: Host,
     process: Process,
     started: Duration,
-    announced_level: u32,
     /// The member's id and its level, if it has data.
     identity: Option<(u64, u32)>,
     is_leader: bool,
@@ -92,7 +91,6 @@ impl Run<'_> {
                 (true, true) => Process::Serving,
             },
             started: process.started,
-            announced_level: settings.announced_level(),
             identity: disk.map(|disk| (disk.id, disk.level)),
             is_leader: disk.is_some_and(|disk| self.world.clusters[disk.cluster].leader == Some(disk.id)),
             is_learner: disk
@@ -119,11 +117,8 @@ impl Run<'_> {
             served_as: machine.owner.as_ref().map(|(_, host)| host_name(*host)),
             restored: machine.restored.clone(),
             process: probe.map_or(Process::Stopped, |probe| probe.process.clone()),
-            is_current: installed.is_some_and(|own| own.equals_apart_from_level(&described))
-                && !notes.must_restart,
+            is_current: installed.is_some_and(|own| *own == described) && !notes.must_restart,
             changes_program: installed.is_some_and(|own| own.program != described.program),
-            hold: installed.and_then(|own| own.max_level),
-            announced_level: installed.map(super::world::Settings::announced_level),
             has_previous: machine.previous.is_some(),
             needs_monitoring: match &machine.monitors {
                 Some(hosts) => *hosts != described.initial_cluster,
@@ -150,7 +145,7 @@ impl Run<'_> {
             is_leader: probe.is_some_and(|probe| probe.is_leader),
             site: if entry.is_of_other_site && knows_sites { Site::Other } else { Site::Own },
             serving_for: since.map(|since| self.world.now.saturating_sub(*since)),
-            announced_level: probe.map(|probe| probe.announced_level),
+            answers: probe.is_some(),
             size_bytes: 0,
             quota_bytes: 0,
         }

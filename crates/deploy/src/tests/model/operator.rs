@@ -19,7 +19,6 @@ const RECOVERY_TIME: Duration = Duration::from_secs(12);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     Setting,
-    Lockout,
     BadSetting,
     Restart,
     Upgrade,
@@ -35,11 +34,10 @@ enum Change {
     AddSite,
 }
 
-const ALL_CHANGES: [Change; 17] = {
+const ALL_CHANGES: [Change; 16] = {
     use Change::*;
     [
         Setting,
-        Lockout,
         BadSetting,
         Restart,
         Upgrade,
@@ -172,10 +170,6 @@ impl Operator {
         let can_lose_one = count >= 3;
         match change {
             Change::Setting => self.description.revision += 1,
-            Change::Lockout => {
-                self.description.revision += 1;
-                self.description.lockout_revision = self.description.revision;
-            }
             Change::BadSetting => {
                 let flaw = self.pick(&[Flaw::Invalid, Flaw::Exits, Flaw::ExitsAfterServing, Flaw::Hangs]);
                 self.description.flaw = Some((flaw, self.pick(&[None, Some(host)])));
@@ -184,15 +178,7 @@ impl Operator {
             Change::Restart => options.restarts = true,
             Change::Upgrade => self.description.program += 1,
             Change::Rollback => self.description.program = OLDEST_PROGRAM.max(self.description.program - 1),
-            Change::RaiseLevel => {
-                options.raises_level = true;
-                let program = self.description.program;
-                self.world
-                    .clusters
-                    .last_mut()
-                    .into_iter()
-                    .for_each(|cluster| cluster.allowed_level = cluster.allowed_level.max(program));
-            }
+            Change::RaiseLevel => options.raises_level = true,
             Change::Grow => (count..5.min(count + self.pick(&[1, 2]))).for_each(|_| self.add_member()),
             Change::Shrink if can_lose_one && self.chance(0.3) => {
                 self.description.members.remove(at);

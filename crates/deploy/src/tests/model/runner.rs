@@ -6,11 +6,10 @@ use std::time::Duration;
 use rand::RngExt as _;
 
 use super::observer::host_name;
-use super::world::{Cluster, Description, Disk, Entry, Flaw, Host, OLDEST_PROGRAM, Settings, TICK, World};
+use super::world::{Cluster, Description, Disk, Entry, Flaw, Host, OLDEST_PROGRAM, TICK, World};
 use super::{Verdict, require};
 use crate::{
-    Check, Consent, Data, DescribedMember, Launch, Problem, Restored, Scope, State, Step, Target, next_step,
-    plan,
+    Check, Data, DescribedMember, Launch, Problem, Restored, Scope, State, Step, Target, next_step, plan,
 };
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -138,7 +137,6 @@ impl Run<'_> {
         let (begin, mut agreed) = (self.world.now, Vec::new());
         loop {
             require(self.world.now < begin + RUN_TIME_MAX, "a run does not end")?;
-            self.world.check_levels()?;
             if self.strikes(0.02) {
                 self.world.disturb();
             }
@@ -151,8 +149,7 @@ impl Run<'_> {
             }
             let step = next_step(&self.target, &self.state);
             if self.target.scope == Scope::Cluster && !step.is_covered_by(&agreed) {
-                // Only the check tells whether clients can be locked out.
-                self.plans += usize::from(step != Step::Ask(Consent::Lockout));
+                self.plans += 1;
                 agreed = plan(&self.target, &self.state);
                 self.world.note(&format!("plan {agreed:?}"));
                 require(matches!(agreed.last(), Some(Step::Done | Step::Fail(_))), "a plan does not end")?;
@@ -211,7 +208,6 @@ impl Run<'_> {
 
     fn execute(&mut self, step: &Step, at: usize) -> Result<(), &'static str> {
         let (host, described) = (self.host(at), self.description.settings(at));
-        let locks_out = self.locks_out(at);
         let (machine, notes) = (self.world.machine(host), &mut self.notes[at]);
         match step {
             Step::CopyProgram(_) => drop(machine.programs.insert(described.program)),
@@ -220,8 +216,6 @@ impl Run<'_> {
                 let is_too_old = machine.disk.as_ref().is_some_and(|disk| described.program < disk.level);
                 notes.check = if described.flaw == Some(Flaw::Invalid) || is_too_old {
                     Check::Failed("invalid".to_owned())
-                } else if locks_out {
-                    Check::LocksOut
                 } else {
                     Check::Passed
                 };
@@ -258,15 +252,9 @@ impl Run<'_> {
         Ok(())
     }
 
-    pub(super) fn locks_out(&self, at: usize) -> bool {
-        let machine = &self.world.machines[&self.host(at)];
-        let revision = self.description.lockout_revision;
-        machine.disk.is_some() && machine.settings.as_ref().is_some_and(|own| own.revision < revision)
-    }
-
     /// The machine keeps the oldest settings until a confirmation.
     fn install(&mut self, at: usize, launch: Launch) {
-        let mut settings = Settings { max_level: launch.hold, ..self.description.settings(at) };
+        let mut settings = self.description.settings(at);
         if launch.lists_cluster {
             settings.initial_cluster =
                 self.list.iter().flat_map(|disk| &disk.list).map(|entry| entry.host).collect();
@@ -282,12 +270,8 @@ impl Run<'_> {
             self.world.clusters.iter().position(|cluster| cluster.restore.as_ref() == Some(&identity));
         let cluster = known.unwrap_or(self.world.clusters.len());
         if known.is_none() {
-            // Without old data, there is no level that an upgrade could hold.
-            let has_data = self.reached.iter().any(|host| self.world.machines[host].disk.is_some());
-            let old = self.world.clusters.last().filter(|_| has_data);
             self.world.clusters.push(Cluster {
                 restore: Some(identity.clone()),
-                allowed_level: old.map_or(self.description.program, |old| old.allowed_level),
                 ..Cluster::new(&self.description.hosts(), OLDEST_PROGRAM)
             });
         }
@@ -332,7 +316,14 @@ impl Run<'_> {
                 }
                 self.retire(*id);
             }
-            _ => unreachable!("the caller passes only changes of the members"),
+            Step::RaiseLevel => {
+                let lowest = list.iter().map(|entry| entry.program).min();
+                let level = lowest
+                    .filter(|level| *level >= self.description.program)
+                    .ok_or("a member holds it back")?;
+                self.world.clusters[cluster].level = level;
+            }
+            _ => unreachable!("the caller passes only calls of the cluster"),
         }
         Ok(true)
     }

@@ -31,8 +31,6 @@ pub(super) struct Description {
     pub(super) revision: u32,
     /// The flaw, and the only host on which it shows, if it does not on all.
     pub(super) flaw: Option<(Flaw, Option<Host>)>,
-    /// The first revision that locks clients out.
-    pub(super) lockout_revision: u32,
     pub(super) monitor: Option<Host>,
 }
 
@@ -50,7 +48,6 @@ impl Description {
             revision: self.revision,
             flaw: self.flaw.filter(|(_, only)| only.is_none_or(|only| only == host)).map(|(flaw, _)| flaw),
             initial_cluster: self.hosts(),
-            max_level: None,
         }
     }
 }
@@ -63,17 +60,6 @@ pub(super) struct Settings {
     pub(super) revision: u32,
     pub(super) flaw: Option<Flaw>,
     pub(super) initial_cluster: Vec<Host>,
-    pub(super) max_level: Option<u32>,
-}
-
-impl Settings {
-    pub(super) fn announced_level(&self) -> u32 {
-        self.max_level.map_or(self.program, |level| level.min(self.program))
-    }
-
-    pub(super) fn equals_apart_from_level(&self, described: &Self) -> bool {
-        Self { max_level: None, ..self.clone() } == *described
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -147,7 +133,7 @@ pub(super) struct Entry {
     pub(super) promotes_itself: bool,
     pub(super) is_of_other_site: bool,
     pub(super) has_started: bool,
-    pub(super) announced_level: u32,
+    pub(super) program: Program,
 }
 
 /// Each bootstrap and each restore begins another one.
@@ -157,8 +143,6 @@ pub(super) struct Cluster {
     pub(super) leader: Option<u64>,
     pub(super) election_ends: Option<Duration>,
     pub(super) level: u32,
-    /// The highest level that the operator has asked for.
-    pub(super) allowed_level: u32,
     pub(super) restore: Option<String>,
 }
 
@@ -166,7 +150,7 @@ impl Cluster {
     /// The first members get ids that follow from their hosts, so a restored cluster can have those of the old one.
     pub(super) fn new(hosts: &[Host], level: u32) -> Self {
         let list = hosts.iter().map(|&host| Entry { id: host, host, ..Entry::default() }).collect();
-        Self { list, level, allowed_level: level, ..Self::default() }
+        Self { list, level, ..Self::default() }
     }
 
     pub(super) fn voters(&self) -> impl Iterator<Item = &Entry> {

@@ -17,7 +17,7 @@ use super::directory::{
 };
 use super::settings;
 use super::spec::{
-    CERTS_DIR, INITIAL_CLUSTER, INITIAL_CLUSTER_STATE, MAX_LEVEL, SETTINGS_DIGEST, SPEC_FILE, Spec, Variables,
+    CERTS_DIR, INITIAL_CLUSTER, INITIAL_CLUSTER_STATE, SETTINGS_DIGEST, SPEC_FILE, Spec, Variables,
 };
 use crate::error::{CliError, CliResult};
 
@@ -186,8 +186,7 @@ fn machine_folder(
 /// The member's variables, with a digest of them and of `files`, which also decide how it runs.
 fn member_variables(description: &Description, member: &Member, certs: &str, files: &[&str]) -> Variables {
     let mut variables = settings::variables(description, member, &format!("{certs}/{CERTS_DIR}"));
-    let covered: Vec<_> = variables.iter().filter(|(name, _)| *name != MAX_LEVEL).collect();
-    let covered = json!([covered, files]).to_string();
+    let covered = json!([variables, files]).to_string();
     variables.insert(SETTINGS_DIGEST.to_owned(), digest(covered));
     variables
 }
@@ -212,9 +211,6 @@ fn add_compose_files(
     for name in [INITIAL_CLUSTER, INITIAL_CLUSTER_STATE, "ETCD_CONFIG_FILE"] {
         environment.insert(name.to_owned(), overridable(name).into());
     }
-    // Below `environment`, it would override the file in which the machine saves its hold.
-    environment.remove(MAX_LEVEL);
-    folder.add("lib/level.env", format!("{HEADER}{MAX_LEVEL}={}\n", overridable(MAX_LEVEL)), PRIVATE);
     for name in ["ETCDCTL_CACERT", "ETCDCTL_CA_FILE"] {
         environment.insert(name.to_owned(), format!("/certs/{CERTS_DIR}/{CA_CERT}").into());
     }

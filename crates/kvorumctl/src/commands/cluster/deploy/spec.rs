@@ -8,9 +8,8 @@ use super::host::Host;
 
 /// The file in a machine's folder.
 pub(super) const SPEC_FILE: &str = "member.json";
-/// The variable that tells whether a member runs with the folder's settings. It does not cover [`MAX_LEVEL`].
+/// The variable that tells whether a member runs with the folder's settings.
 pub(super) const SETTINGS_DIGEST: &str = "KVORUM_SETTINGS_DIGEST";
-pub(super) const MAX_LEVEL: &str = "ETCD_MAX_LEVEL";
 pub(super) const INITIAL_CLUSTER: &str = "ETCD_INITIAL_CLUSTER";
 pub(super) const INITIAL_CLUSTER_STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";
 /// The name of the directory into which a machine installs the certificates.

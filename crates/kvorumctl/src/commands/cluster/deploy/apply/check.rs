@@ -8,12 +8,10 @@ use super::machine::Machine;
 use super::relay::say;
 use crate::error::CliError;
 
-const LOCKOUT_WARNING: &str = "warning: clients can be locked out";
-
 impl Machine {
     pub(super) fn check_settings(&self, variables: &[String]) -> Result<Check, CliError> {
         let reply = self.connection.step(&["check"], variables)?;
-        if reply.status != 0 && !reply.output.contains(LOCKOUT_WARNING) {
+        if reply.status != 0 {
             return Ok(Check::Failed(reply.report()));
         }
         let warnings = || reply.output.lines().filter(|line| line.starts_with("warning:"));
@@ -22,12 +20,10 @@ impl Machine {
         }
         warnings().try_for_each(say)?;
         Ok(match self.open_api()? {
-            _ if reply.status != 0 => Check::Failed(reply.report()),
             Some(api) => Check::Failed(format!(
                 "bind-address would open the client port, but the member does not refuse {api} clients without a password. Start it \
                  on loopback, turn on users, and revoke the guest of v2. Or set initial-root-password to true"
             )),
-            None if reply.output.contains(LOCKOUT_WARNING) => Check::LocksOut,
             None => Check::Passed,
         })
     }
@@ -55,7 +51,7 @@ impl Machine {
     fn open_api(&self) -> Result<Option<&'static str>, CliError> {
         let opens_port =
             |url: &&str| is_loopback_url(url) && !self.spec.is_protected() && self.inspection.has_data;
-        let recorded = self.inspection.served.as_ref().map(|served| served.client_urls.as_str());
+        let recorded = self.inspection.served_urls.as_deref();
         let client_url = self.installed().map(|own| flag_in(own, "listen-client-urls")).or(recorded);
         let Some(client_url) = client_url.filter(opens_port) else { return Ok(None) };
         let fetch = |path: &str, options: &[&str]| {

@@ -62,12 +62,11 @@ impl Run<'_> {
                 // The machine allows a bootstrap only for one process, so the installed settings never do.
                 let variables = machine.variables(Launch { bootstraps: false, ..launch }, &self.listed);
                 machine.step(&[if launch.bootstraps { "bootstrap" } else { "start" }], &variables)?;
-                (machine.is_started, machine.must_restart, machine.installed_level) = (true, false, None);
+                (machine.is_started, machine.must_restart) = (true, false);
             }
             Step::Confirm(_) => {
-                let level = state.announced_level.unwrap_or_default().to_string();
                 let client_urls = machine.installed().map_or("", |own| flag_in(own, "listen-client-urls"));
-                machine.step(&["confirm", &level, client_urls], &[])?;
+                machine.step(&["confirm", client_urls], &[])?;
                 if std::mem::take(&mut machine.is_started) && self.workstation.is_some() {
                     say(&format!("{} serves", machine.name()))?;
                 }
@@ -91,7 +90,6 @@ impl Run<'_> {
                 let words = ["restore", &record].into_iter().chain(restore.iter().map(String::as_str));
                 let report = machine.report_of_step(&words.collect::<Vec<_>>(), &variables)?;
                 report_restore(machine, &report)?;
-                machine.installed_level = None;
             }
             Step::Monitor(_) => say(&machine.report_of_step(&["monitor"], &[])?)?,
             _ => unreachable!("the caller passes only steps on a machine"),

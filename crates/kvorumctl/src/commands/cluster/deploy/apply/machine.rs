@@ -8,8 +8,7 @@ use deploy::{Check, Data, Launch, Process};
 use super::super::folders::compose_variable;
 use super::super::host::Host;
 use super::super::spec::{
-    CERTS_DIR, INITIAL_CLUSTER, INITIAL_CLUSTER_STATE, MAX_LEVEL, SETTINGS_DIGEST, Spec, Variables, flag_in,
-    host_of_url,
+    CERTS_DIR, INITIAL_CLUSTER, INITIAL_CLUSTER_STATE, SETTINGS_DIGEST, Spec, Variables, flag_in, host_of_url,
 };
 use super::connection::Connection;
 use super::report::{Image, Inspection, ListedMember, Probe, last_line, parse_level};
@@ -26,8 +25,6 @@ pub(super) struct Machine {
     /// Whether a step may have changed what was inspected.
     pub(super) is_stale: bool,
     program_level: Option<u32>,
-    /// The level of the program that the member has, once it was needed.
-    pub(super) installed_level: Option<u32>,
     pub(super) check: Check,
     pub(super) must_restart: bool,
     pub(super) is_backup_tested: bool,
@@ -51,7 +48,6 @@ impl Machine {
             inspection: Inspection::parse(&text),
             is_stale: false,
             program_level: None,
-            installed_level: None,
             check: Check::Pending,
             must_restart: false,
             is_backup_tested: false,
@@ -96,13 +92,8 @@ impl Machine {
         if self.program_level.is_none() && self.has_program() {
             let level = parse_level(&self.step(&["version"], &[])?);
             self.program_level = Some(level.ok_or_else(|| {
-                CliError::general(format!("the program for {} is not Kvorum 0.9.0 or newer", self.name()))
+                CliError::general(format!("the program for {} is not Kvorum 0.10.0 or newer", self.name()))
             })?);
-        }
-        let is_announced = probe.is_some_and(|probe| probe.announced_level.is_some());
-        if !is_announced && self.installed_level.is_none() && self.installed().is_some() {
-            let installed = self.inspection.member_image.as_deref().unwrap_or("installed");
-            self.installed_level = parse_level(&self.connection.step(&["version", installed], &[])?.output);
         }
         Ok(())
     }
@@ -127,10 +118,7 @@ impl Machine {
             self.installed().is_some() && (inspection.has_other_program || !self.has_program());
         let has_same =
             |name: &str| self.installed().and_then(|own| own.get(name)) == self.spec.variables.get(name);
-        let hold = self.installed().and_then(|own| own.get(MAX_LEVEL)?.parse().ok());
         let owner = inspection.owner.as_ref().filter(|owner| owner.cluster == self.spec.cluster);
-        let installed_level = self.installed_level.into_iter().chain(hold).min();
-        let recorded_level = inspection.served.as_ref().and_then(|served| served.announced_level);
         deploy::Machine {
             conflict: self.conflict(),
             program_level: self.program_level,
@@ -150,11 +138,6 @@ impl Machine {
                 && !changes_program
                 && !self.must_restart,
             changes_program,
-            hold,
-            announced_level: probe
-                .and_then(|probe| probe.announced_level)
-                .or(installed_level)
-                .or(recorded_level),
             has_previous: inspection.has_previous,
             needs_monitoring: inspection
                 .monitoring
@@ -274,7 +257,6 @@ impl Machine {
             self.spec.flag("initial-cluster").to_owned()
         };
         let changes = [
-            (MAX_LEVEL, launch.hold.map_or_default(|level| level.to_string())),
             (INITIAL_CLUSTER, list),
             (INITIAL_CLUSTER_STATE, if launch.bootstraps { "new" } else { "existing" }.to_owned()),
         ];

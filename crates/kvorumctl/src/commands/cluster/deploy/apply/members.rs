@@ -1,4 +1,4 @@
-//! The steps that change the member list. They call the cluster from the workstation, so root's password reaches no machine.
+//! The steps that change the member list or the level. They call the cluster from the workstation, so root's password reaches no machine.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use super::observe::host_of;
 use super::relay::{flush, say};
 use super::report::Inspection;
 use super::run::{Run, Workstation};
+use crate::commands::cluster::raise_level;
 use crate::error::{CliError, CliResult};
 use crate::session::Session;
 
@@ -63,6 +64,13 @@ impl Run<'_> {
             self.sites.insert(member.id, site);
         }
         Ok(())
+    }
+
+    pub(super) async fn raise_level(&self) -> CliResult {
+        let workstation = self.workstation.expect("only a run with a workstation raises the level");
+        let session = self.connect(workstation).await?;
+        flush()?;
+        raise_level::call(&session).await.map(drop)
     }
 
     /// The inner error is the cluster's refusal, which may pass.

@@ -54,7 +54,7 @@ pub(crate) struct ApplyArgs {
     /// Also restart the members that are as described.
     #[arg(long)]
     restart: bool,
-    /// End the hold of the level after an upgrade. A rollback then needs a snapshot.
+    /// Raise the level after an upgrade, which restarts no member. A rollback then needs a snapshot.
     #[arg(long)]
     raise_level: bool,
     /// Replace the data of all members by a snapshot, a folder of backups or s3://bucket/prefix.
@@ -69,9 +69,6 @@ pub(crate) struct ApplyArgs {
     /// Consent to a new, empty cluster on machines that have lost their data.
     #[arg(long)]
     allow_bootstrap: bool,
-    /// Consent to an upgrade that locks out clients without a password.
-    #[arg(long)]
-    allow_lockout: bool,
     /// Consent to a restart during which a cluster of one or two does not serve.
     #[arg(long)]
     allow_pause: bool,
@@ -133,11 +130,7 @@ impl ApplyArgs {
         let mut run = Run::new(session, &specs[0], machines)?;
         (run.workstation, run.package, run.asks) = (Some(&workstation), package, !self.yes);
         (run.target.is_new, run.target.raises_level) = (dir.is_new(), self.raise_level);
-        let flags = [
-            (self.allow_bootstrap, Consent::Bootstrap),
-            (self.allow_lockout, Consent::Lockout),
-            (self.allow_pause, Consent::Pause),
-        ];
+        let flags = [(self.allow_bootstrap, Consent::Bootstrap), (self.allow_pause, Consent::Pause)];
         run.state
             .consents
             .extend(flags.into_iter().filter_map(|(is_given, consent)| is_given.then_some(consent)));
@@ -201,9 +194,7 @@ impl MemberArgs {
 
     async fn converge(self, session: &Session) -> CliResult {
         let mut words = RestoreWords::parse(self.words)?;
-        let consents =
-            [Consent::Pause, Consent::Lockout].map(|consent| words.take(&consent.flag()).then_some(consent));
-        let (raises_level, is_confirmed) = (words.take("--raise-level"), words.take("--yes"));
+        let (allows_pause, is_confirmed) = (words.take(&Consent::Pause.flag()), words.take("--yes"));
         let command = if words.0.is_empty() { String::new() } else { words.0.remove(0) };
         let is_restore = command == "restore";
         if !(is_restore || ["", "restart", "bootstrap"].contains(&command.as_str()) && words.0.is_empty()) {
@@ -226,8 +217,7 @@ impl MemberArgs {
         machines[at] = Ok(machine);
         let mut run = Run::new(session, &spec, machines)?;
         run.target.scope = if command == "bootstrap" { Scope::Bootstrap(at) } else { Scope::Machine(at) };
-        run.target.raises_level = raises_level;
-        run.state.consents.extend(consents.into_iter().flatten());
+        run.state.consents.extend(allows_pause.then_some(Consent::Pause));
         let confirm = |question: &str| {
             if is_confirmed || relay::confirm(question)? {
                 return Ok(());
@@ -247,8 +237,7 @@ impl MemberArgs {
             if is_dry_run || removes_old {
                 run.converge(|step| !matches!(step, Step::CopyProgram(_) | Step::InstallFiles(_))).await?;
                 let machine = run.machines[at].as_ref().expect("its own machine was reached");
-                let launch = Launch { hold: run.target.max_level, ..Launch::default() };
-                let variables = machine.variables(launch, &[]);
+                let variables = machine.variables(Launch::default(), &[]);
                 if is_dry_run {
                     return say(
                         &machine.test_backup(run.restore_words.get(&at).unwrap_or(&words.0), &variables)?

@@ -159,7 +159,7 @@ impl Run<'_> {
             is_leader: probe.is_some_and(|probe| probe.is_leader),
             site: self.sites.get(&listed.id).cloned().unwrap_or_default(),
             serving_for: since.map(|since| now.saturating_duration_since(*since)),
-            announced_level: probe.and_then(|probe| probe.announced_level),
+            answers: probe.is_some(),
             size_bytes: probe.map_or(0, |probe| probe.size_bytes),
             quota_bytes: probe.map_or(0, |probe| probe.quota_bytes),
         }

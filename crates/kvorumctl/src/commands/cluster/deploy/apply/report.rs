@@ -14,8 +14,6 @@ use crate::commands::support::metrics::Metrics;
 pub(super) const IMAGE_FORMAT: &str = "image {{.Id}} {{.Architecture}} {{.Created}}";
 /// The ending of the record of a restore, until the member is started.
 pub(super) const NOT_STARTED: &str = " not-started";
-/// The level of 0.9.0, whose `version` does not print it.
-const LEVEL_OF_0_9: u32 = 7;
 
 fn tagged<'a>(text: &'a str, tag: &'a str) -> impl Iterator<Item = &'a str> {
     text.lines().filter_map(move |line| {
@@ -50,13 +48,6 @@ pub(super) struct Owner {
     pub(super) host: String,
 }
 
-/// What the member had when it last began to serve. It outlasts the member's container.
-#[derive(Clone, Debug)]
-pub(super) struct Served {
-    pub(super) announced_level: Option<u32>,
-    pub(super) client_urls: String,
-}
-
 /// What a machine has.
 #[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent observations")]
@@ -66,8 +57,6 @@ pub(super) struct Inspection {
     pub(super) resolved: Vec<String>,
     pub(super) architecture: String,
     pub(super) image: Option<Image>,
-    /// The image of the member's container.
-    pub(super) member_image: Option<String>,
     /// Whether the package is installed, and the described one is unpacked.
     pub(super) has_package: bool,
     pub(super) has_other_program: bool,
@@ -79,7 +68,8 @@ pub(super) struct Inspection {
     pub(super) has_data: bool,
     pub(super) is_fenced: bool,
     pub(super) owner: Option<Owner>,
-    pub(super) served: Option<Served>,
+    /// The client URLs that the member had when it last began to serve. They outlast its container.
+    pub(super) served_urls: Option<String>,
     pub(super) restored: Option<Restored>,
     /// The digest of the files with which Prometheus runs.
     pub(super) monitoring: Option<String>,
@@ -110,13 +100,6 @@ impl Inspection {
             let identity = record.split_whitespace().next()?.to_owned();
             Some(Restored { identity, is_started: !record.ends_with(NOT_STARTED) })
         });
-        let served = first("served").and_then(|record| {
-            let (level, urls) = record.split_once(' ')?;
-            Some(Served {
-                announced_level: level.parse().ok().filter(|level| *level > 0),
-                client_urls: urls.to_owned(),
-            })
-        });
         Self {
             addresses: all("address"),
             resolved: all("resolved"),
@@ -138,9 +121,10 @@ impl Inspection {
                 .chain(containers.into_iter().map(|(.., variables)| variables))
                 .collect(),
             image,
-            member_image,
             owner,
-            served,
+            served_urls: first("served")
+                .and_then(|record| record.split_whitespace().last())
+                .map(str::to_owned),
             restored,
             package_settings,
         }
@@ -179,7 +163,6 @@ pub(super) struct Probe {
     pub(super) is_leader: bool,
     pub(super) is_learner: bool,
     pub(super) cluster_level: Option<u32>,
-    pub(super) announced_level: Option<u32>,
     pub(super) size_bytes: u64,
     pub(super) quota_bytes: u64,
 }
@@ -192,7 +175,6 @@ impl Probe {
             let values = metrics.values_with_labels(name);
             values.iter().filter(|(labels, _)| labels.contains(label)).map(|(_, value)| value).sum::<f64>()
         };
-        let level = |name| Some(number(name) as u32).filter(|level| *level > 0);
         let ids = metrics.values_with_labels("etcd_server_id");
         let is_learner = number("etcd_server_is_learner") > 0.0;
         // /readyz fails for a learner.
@@ -216,8 +198,7 @@ impl Probe {
             has_other_history: health["next_step"] == "choose-history",
             is_leader: number("etcd_server_is_leader") > 0.0,
             is_learner,
-            cluster_level: level("kvorum_cluster_level"),
-            announced_level: level("kvorum_announced_level"),
+            cluster_level: Some(number("kvorum_cluster_level") as u32).filter(|level| *level > 0),
             size_bytes: (labelled("kvorum_limit_used_ratio", "limit=\"quota\"") * quota)
                 .max(number("etcd_mvcc_db_total_size_in_bytes")) as u64,
             quota_bytes: if quota > 0.0 { quota as u64 } else { u64::MAX },
@@ -243,8 +224,7 @@ pub(super) fn parse_members(text: &str) -> Option<Vec<ListedMember>> {
     text.lines().find_map(|line| serde_json::from_str(line).ok().filter(|list: &Vec<_>| !list.is_empty()))
 }
 
-/// The highest level that a program supports, from the output of `kvorum version`. `None` before 0.9.0.
+/// The highest level that a program supports, from the output of `kvorum version`. `None` before 0.10.0.
 pub(super) fn parse_level(text: &str) -> Option<u32> {
-    let level = tagged(text, "Level:").find_map(|level| level.parse().ok());
-    level.or_else(|| text.contains("Kvorum Version: 0.9.").then_some(LEVEL_OF_0_9))
+    tagged(text, "Level:").find_map(|level| level.parse().ok())
 }

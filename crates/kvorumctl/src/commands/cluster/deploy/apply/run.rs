@@ -89,19 +89,14 @@ impl Run<'_> {
                 .collect(),
             is_protected: spec.is_protected(),
             replaces_itself: spec.is_on("auto-replace") || spec.is_on("auto-rejoin"),
-            max_level: spec.flag("max-level").parse().ok().filter(|level| *level > 0),
             quota_bytes: machines.iter().flatten().next().and_then(quota_bytes),
             start_timeout,
             ..Target::default()
         };
-        let accepts_lockout = variable("KVORUM_ACCEPT_LOCKOUT").is_some_and(|value| value == "true");
         Ok(Self {
             workstation: None,
             target,
-            state: State {
-                consents: accepts_lockout.then_some(Consent::Lockout).into_iter().collect(),
-                ..State::default()
-            },
+            state: State::default(),
             asks: false,
             hosts: members.into_iter().map(|(_, host, _)| host).collect(),
             machines,
@@ -242,6 +237,7 @@ impl Run<'_> {
         }
         let result = match step.machine() {
             Some(at) => Ok(self.execute(step, at)?),
+            None if *step == Step::RaiseLevel => Ok(self.raise_level().await?),
             None => self.change_members(step).await?,
         };
         self.done.extend(result.is_ok().then(|| step.clone()));
@@ -282,7 +278,7 @@ impl Run<'_> {
             let (old, new) = (flag_in(installed, name), machine.spec.flag(name));
             old != new
                 && !(new.is_empty() && is_in_package_file)
-                && !["max-level", "config-file", "initial-cluster-state"].contains(name)
+                && !["config-file", "initial-cluster-state"].contains(name)
         };
         let flags = super::super::settings::names().filter(is_changed);
         let changes: Vec<&str> =
@@ -341,15 +337,14 @@ impl Run<'_> {
 
     /// Says what is left for the operator to do.
     pub(super) fn advise(&self) -> CliResult {
-        let held = self.state.machines.iter().flatten().find_map(|machine| {
-            machine.hold.filter(|hold| machine.program_level > Some(*hold) && self.target.max_level.is_none())
-        });
         let level = self.state.cluster.as_ref().and_then(|cluster| cluster.level);
-        if let Some(held) = held.filter(|held| level.is_none_or(|level| level <= *held)) {
-            say(&format!(
-                "The level is held at {held}, so you can go back to the old version. When you trust the new one, run this command with \
-                 --raise-level."
-            ))?;
+        if level.is_some()
+            && self.state.machines.iter().flatten().any(|machine| machine.program_level > level)
+        {
+            say(
+                "The cluster keeps its level, so you can go back to the previous release. When you trust the new one, run \
+                 `admin/apply --raise-level`.",
+            )?;
         }
         if self.done.iter().any(|step| matches!(step, Step::Restore(..))) {
             say(
