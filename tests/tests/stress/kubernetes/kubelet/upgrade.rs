@@ -20,7 +20,7 @@ fn released_chart_is_upgraded_rolled_back_and_raised_needs_root() -> anyhow::Res
     Node::with(|node| {
         Release::with(node, |release| {
             let unpack = format!(
-                r#"git archive {LAST_RELEASE} {CHART} | tar -x -C "$0" && cp "$1" "$0/kvorum" && cp "$2" "$0/kvorumctl""#
+                r#"git archive {LAST_RELEASE} docker | tar -x -C "$0" && cp "$1" "$0/kvorum" && cp "$2" "$0/kvorumctl""#
             );
             let mut shell = Command::new("sh");
             stdout_of(
